@@ -221,7 +221,7 @@ def _controlled_time(request: pytest.FixtureRequest) -> None:
 def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """Raise the timeouts of in-process clients, so they wait for a slow server.  For tests with no faulty server."""
     from qunfs.blocks import request_queue
-    from qunfs.driver.base import Driver
+    from qunfs.driver.base import ClientNetworkDriver
     from tests.support.programs import PATIENCE_S
 
     for timeout in (
@@ -236,8 +236,10 @@ def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(f"qunfs.{timeout}", PATIENCE_S)
     for kind in request_queue.PATIENCE_S:
         monkeypatch.setitem(request_queue.PATIENCE_S, kind, PATIENCE_S)
-    first_connections = Driver.first_connections
-    monkeypatch.setattr(Driver, "first_connections", lambda driver, _: first_connections(driver, PATIENCE_S))
+    first_connections = ClientNetworkDriver.first_connections
+    monkeypatch.setattr(
+        ClientNetworkDriver, "first_connections", lambda driver, _: first_connections(driver, PATIENCE_S)
+    )
 
 
 @pytest.fixture(scope="session")

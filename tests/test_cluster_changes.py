@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.cluster import Cluster, changing, create, keys, load
+from qunfs.cluster import Cluster, config_updates, create, keys, load
 from qunfs.cluster.file import text_of
 from qunfs.protocol.model.errors import LocalError
 
@@ -57,7 +57,7 @@ def test_a_version_below_a_table_is_refused(copy: Cluster) -> None:
 
 def test_a_client_is_added(copy: Cluster) -> None:
     before = (copy.directory / "cluster.toml").read_bytes()
-    changed = changing.add_client(copy.directory, "carol", rights="ro", uids=(5, 7))
+    changed = config_updates.add_client(copy.directory, "carol", rights="ro", uids=(5, 7))
     assert changed.version == 2
     assert changed == load(copy.directory)
     assert changed.clients[:2] == copy.clients
@@ -70,28 +70,28 @@ def test_a_client_is_added(copy: Cluster) -> None:
     assert {path.stat().st_mode & 0o777 for path in own.iterdir()} == {0o600}
     usable(changed)
     with pytest.raises(LocalError, match="carol already exists; choose another name"):
-        changing.add_client(copy.directory, "carol")
+        config_updates.add_client(copy.directory, "carol")
     with pytest.raises(LocalError, match="use 1 to 64 letters"):
-        changing.add_client(copy.directory, "../carol")
+        config_updates.add_client(copy.directory, "../carol")
 
 
 def test_a_client_is_removed_and_its_contents_stay(copy: Cluster) -> None:
     contents = copy.contents_directory("alice")
     contents.mkdir()
     (contents / "file").write_text("mine")
-    changed = changing.remove_client(copy.directory, "alice")
+    changed = config_updates.remove_client(copy.directory, "alice")
     assert [client.name for client in changed.clients] == ["bob"]
     assert files(copy.directory / "clients" / "alice") == {"contents/file": b"mine"}
     with pytest.raises(LocalError, match="bob is the only client: add another one first"):
-        changing.remove_client(copy.directory, "bob")
+        config_updates.remove_client(copy.directory, "bob")
     with pytest.raises(LocalError, match="no client 'alice'; choose one of: bob"):
-        changing.remove_client(copy.directory, "alice")
-    assert changing.add_client(copy.directory, "alice").client("alice").index == 3
+        config_updates.remove_client(copy.directory, "alice")
+    assert config_updates.add_client(copy.directory, "alice").client("alice").index == 3
     usable(load(copy.directory))
 
 
 def test_a_client_gets_other_keys(copy: Cluster) -> None:
-    changed = changing.rotate_client(copy.directory, "bob")
+    changed = config_updates.rotate_client(copy.directory, "bob")
     assert changed.clients[0] == copy.clients[0]
     assert changed.client("bob").certificate_der != copy.client("bob").certificate_der
     assert changed.client("bob").index == 2
@@ -101,7 +101,7 @@ def test_a_client_gets_other_keys(copy: Cluster) -> None:
 
 
 def test_a_server_gets_other_keys_and_an_address(copy: Cluster) -> None:
-    changed = changing.rotate_server(copy.directory, 3, ("10.0.0.9", 9000))
+    changed = config_updates.rotate_server(copy.directory, 3, ("10.0.0.9", 9000))
     old, new = copy.servers[3], changed.servers[3]
     assert (new.host, new.port) == ("10.0.0.9", 9000)
     assert new.certificate_der != old.certificate_der
@@ -111,23 +111,23 @@ def test_a_server_gets_other_keys_and_an_address(copy: Cluster) -> None:
     assert changed.pair_keys(0)[3] == changed.pair_keys(3)[0] != copy.pair_keys(0)[3]
     assert changed.pair_keys(0)[1] == copy.pair_keys(0)[1]
     with pytest.raises(LocalError, match=r"another server has the address 10\.0\.0\.9:9000"):
-        changing.rotate_server(copy.directory, 2, ("10.0.0.9", 9000))
+        config_updates.rotate_server(copy.directory, 2, ("10.0.0.9", 9000))
     with pytest.raises(LocalError, match="no server 6"):
-        changing.rotate_server(copy.directory, 6)
+        config_updates.rotate_server(copy.directory, 6)
 
 
 def test_a_replacement_is_noted_and_outlasts_new_keys(copy: Cluster) -> None:
-    first = changing.rotate_server(copy.directory, 3, anew=True).servers[3].replacement
+    first = config_updates.rotate_server(copy.directory, 3, anew=True).servers[3].replacement
     assert len(first) == 8
-    assert changing.rotate_server(copy.directory, 3).servers[3].replacement == first
-    assert changing.rotate_server(copy.directory, 3, anew=True).servers[3].replacement != first
+    assert config_updates.rotate_server(copy.directory, 3).servers[3].replacement == first
+    assert config_updates.rotate_server(copy.directory, 3, anew=True).servers[3].replacement != first
 
 
 CHANGES: dict[str, Callable[[Path], Cluster]] = {
-    "add": lambda directory: changing.add_client(directory, "carol"),
-    "remove": lambda directory: changing.remove_client(directory, "alice"),
-    "client": lambda directory: changing.rotate_client(directory, "alice"),
-    "server": lambda directory: changing.rotate_server(directory, 5),
+    "add": lambda directory: config_updates.add_client(directory, "carol"),
+    "remove": lambda directory: config_updates.remove_client(directory, "alice"),
+    "client": lambda directory: config_updates.rotate_client(directory, "alice"),
+    "server": lambda directory: config_updates.rotate_server(directory, 5),
 }
 
 
@@ -155,9 +155,9 @@ def test_wherever_a_change_is_cut_short_the_cluster_is_as_before_or_after(
 
         with monkeypatch.context() as broken:
             broken.setattr(keys.os, "fsync", lambda descriptor: None)
-            for module in (keys, changing):
+            for module in (keys, config_updates):
                 broken.setattr(module, "give_to_owner", or_fail(keys.give_to_owner))
-            broken.setattr(changing, "sync_directory", or_fail(changing.sync_directory))
+            broken.setattr(config_updates, "sync_directory", or_fail(config_updates.sync_directory))
             with contextlib.suppress(LocalError, KeyboardInterrupt):
                 CHANGES[change](directory)
         now = load(directory)
@@ -169,8 +169,8 @@ def test_wherever_a_change_is_cut_short_the_cluster_is_as_before_or_after(
             assert left_behind == files(copy.directory)
             usable(CHANGES[change](directory))  # and it can be done now
         elif change != "remove":
-            usable(changing.rotate_server(directory, 5))
-            usable(changing.rotate_client(directory, now.clients[0].name))
+            usable(config_updates.rotate_server(directory, 5))
+            usable(config_updates.rotate_client(directory, now.clients[0].name))
         if left > 0:
             break
     else:
@@ -180,9 +180,9 @@ def test_wherever_a_change_is_cut_short_the_cluster_is_as_before_or_after(
 
 
 def test_what_a_replaced_server_had_stored_is_set_aside(copy: Cluster) -> None:
-    assert changing.set_data_aside(copy, 2) is None
+    assert config_updates.set_data_aside(copy, 2) is None
     copy.data_directory(2).mkdir()
-    aside = changing.set_data_aside(copy, 2)
+    aside = config_updates.set_data_aside(copy, 2)
     assert aside is not None
     assert aside.is_dir()
     assert not copy.data_directory(2).exists()

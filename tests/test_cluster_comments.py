@@ -10,31 +10,31 @@ import tomllib
 
 import pytest
 
-from qunfs.cluster import FILE_NAME, bundling, changing, create, load, resizing
+from qunfs.cluster import FILE_NAME, bundling, config_updates, create, load, resizing
 from qunfs.cluster.snapshots import parse_schedule
 from qunfs.protocol.model.quorum import threshold
 
 CHANGES = (
-    changing.raise_protocol,
-    changing.enable_contents,
-    lambda c: changing.add_client(c, "dan"),
-    lambda c: changing.set_quota(c, "bob", 5),
-    lambda c: changing.set_quota(c, "bob", None),
-    lambda c: changing.rotate_client(c, "bob"),
-    lambda c: changing.remove_client(c, "ann"),
-    lambda c: changing.remove_client(c, "dan"),
-    lambda c: changing.add_client(c, "eve"),
-    lambda c: changing.set_schedule(c, parse_schedule(["1d:30d", "1w:1y"])),
-    lambda c: changing.set_schedule(c, parse_schedule(["1h:2d", "1d:30d"]), 30 * 86400),
-    lambda c: changing.set_schedule(c, ()),
-    lambda c: changing.drop_snapshots(c, 2000),
-    lambda c: changing.drop_snapshots(c, 1000),
-    lambda c: changing.rotate_server(c, 0, ("127.0.0.2", 9000), anew=True),
+    config_updates.raise_protocol,
+    config_updates.enable_contents,
+    lambda c: config_updates.add_client(c, "dan"),
+    lambda c: config_updates.set_quota(c, "bob", 5),
+    lambda c: config_updates.set_quota(c, "bob", None),
+    lambda c: config_updates.rotate_client(c, "bob"),
+    lambda c: config_updates.remove_client(c, "ann"),
+    lambda c: config_updates.remove_client(c, "dan"),
+    lambda c: config_updates.add_client(c, "eve"),
+    lambda c: config_updates.set_schedule(c, parse_schedule(["1d:30d", "1w:1y"])),
+    lambda c: config_updates.set_schedule(c, parse_schedule(["1h:2d", "1d:30d"]), 30 * 86400),
+    lambda c: config_updates.set_schedule(c, ()),
+    lambda c: config_updates.drop_snapshots(c, 2000),
+    lambda c: config_updates.drop_snapshots(c, 1000),
+    lambda c: config_updates.rotate_server(c, 0, ("127.0.0.2", 9000), anew=True),
     lambda c: resizing.begin(c, threshold(0, 0, 1)),
     lambda c: resizing.end(c, switch=False),
     lambda c: resizing.begin(c, threshold(0, 1, 4)),
     lambda c: resizing.end(c, switch=True),
-    changing.overrule,
+    config_updates.overrule,
 )
 
 
@@ -74,10 +74,10 @@ def test_every_change_keeps_every_comment(path, encoding, newline):
 def test_comments_stay_with_their_client(path):
     text = re.sub(r'\[\[client]]\nindex = .\nname = "(.*)"', r"# desk of \1\n\g<0>", path.read_text())
     path.write_text(text + 'Quota-Bytes = “1G”  # “agreed”\nowner = "sales"\n\n[times]\nkeep_max = "2w"\n\n# end')
-    changing.enable_contents(path.parent)
-    changing.remove_client(path.parent, "ann")
-    changing.set_quota(path.parent, "bob", 7)
-    changing.add_client(path.parent, "dan")
+    config_updates.enable_contents(path.parent)
+    config_updates.remove_client(path.parent, "ann")
+    config_updates.set_quota(path.parent, "bob", 7)
+    config_updates.add_client(path.parent, "dan")
     text = path.read_text()
     assert re.search(r"removed client ann:\n# desk of ann\n\n+# desk of bob\n\[\[client]]\nindex = 2", text)
     assert 'Quota-Bytes = 7  # “agreed”\nowner = "sales"\n\n[[client]]\nindex = 3' in text
@@ -86,9 +86,9 @@ def test_comments_stay_with_their_client(path):
 
 def test_a_subtable_never_passes_to_another_client(path):
     path.write_text(path.read_text() + "\n[client.notes]\ndesk = 7\n")
-    changing.add_client(path.parent, "dan")
+    config_updates.add_client(path.parent, "dan")
     assert [one["name"] for one in tomllib.loads(path.read_text())["client"] if "notes" in one] == ["bob"]
-    changing.remove_client(path.parent, "bob")
+    config_updates.remove_client(path.parent, "bob")
     assert "removed client bob:\n# [client.notes]\n# desk = 7\n" in path.read_text()
 
 
@@ -105,7 +105,7 @@ def test_a_new_server_keeps_its_comments_when_a_resize_ends(path):
 )
 def test_an_unusual_layout_blocks_no_change(path, line):
     path.write_text(f"{line}  # mine\n{path.read_text()}")
-    changed = changing.set_schedule(path.parent, None, 86400)
+    changed = config_updates.set_schedule(path.parent, None, 86400)
     assert (changed.version, changed.times.keep_max_s, path.read_text().count("# mine")) == (2, 86400, 1)
 
 

@@ -7,8 +7,8 @@ import pytest
 
 from qunfs.base.formatting import moment_text
 from qunfs.cli.reload import reload
-from qunfs.cluster import FILE_NAME, changing, create, fork_check, load, resizing
-from qunfs.cluster.comparing import changes
+from qunfs.cluster import FILE_NAME, config_updates, create, fork_check, load, resizing
+from qunfs.cluster.config_diff import changes
 from qunfs.cluster.file import text_of
 from qunfs.cluster.snapshots import DropOrder, ScheduleRule, Snapshots
 from qunfs.protocol.model.errors import LocalError
@@ -73,6 +73,6 @@ def test_reload_lists_dropped_snapshots_first_and_omits_nothing(made, capsys):
 def test_orders_to_drop_the_oldest_are_stored_beside_the_others(tmp_path):
     before = create(tmp_path / "c", b=0, contents="replicated")
     for order in ((50, (7,)), (90,), (60, (8,)), (40, (0,))):
-        changing.drop_snapshots(before.directory, *order)
+        config_updates.drop_snapshots(before.directory, *order)
     assert "drops = [[3, 90], [4, 60, 8], [5, 40, 0]]" in (before.directory / "cluster.toml").read_text()
     assert f"drops all snapshots taken before {moment_text(60 * 10**9)}" in changes(before, load(tmp_path / "c"))

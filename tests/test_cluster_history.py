@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.admin import members
+from qunfs.admin import membership_changes
 from qunfs.cli.main import run
-from qunfs.cluster import Cluster, bundling, changing, create, fork_check, load
+from qunfs.cluster import Cluster, bundling, config_updates, create, fork_check, load
 from qunfs.cluster.file import text_of
 from qunfs.cluster.history import link_of
-from qunfs.cluster.successor import successor
+from qunfs.cluster.reload_check import successor
 from qunfs.health.replicas import ClusterStatus, older
 from qunfs.protocol.model.errors import LocalError
 
@@ -35,8 +35,8 @@ def machine(made: Cluster, tmp_path: Path) -> Callable[[str], Path]:
 def forked(machine: Callable[[str], Path]) -> tuple[Path, Path]:
     """One has removed a client, and the other has added one without knowing."""
     first, second = machine("first"), machine("second")
-    changing.remove_client(first, "lost")
-    changing.add_client(second, "new")
+    config_updates.remove_client(first, "lost")
+    config_updates.add_client(second, "new")
     return first, second
 
 
@@ -63,7 +63,7 @@ def test_a_fork_is_refused_however_far_it_has_gone(forked: tuple[Path, Path], th
     first, second = forked
     running = load(first)
     if then == "a command":
-        changing.rotate_client(second, "new")
+        config_updates.rotate_client(second, "new")
     if then == "an edit":
         edit(second, "", "", step=5)
     said = "it lets in client lost, lets in client new. Put the newest file back .* --force"
@@ -78,7 +78,7 @@ def test_nothing_is_built_on_a_fork_or_packed_with_it(forked: tuple[Path, Path])
     first, second = forked
     swapped = bring(second, first)
     with pytest.raises(LocalError, match="another version 2"):
-        changing.add_client(first, "more")
+        config_updates.add_client(first, "more")
     with pytest.raises(LocalError, match="another version 2"):
         bundling.bundle(swapped, [0], [])
     assert load(first) == swapped
@@ -95,7 +95,7 @@ def test_a_server_remembers_by_itself(forked: tuple[Path, Path]) -> None:
 def test_an_older_file_is_refused_unless_a_newer_one_has_just_come(machine: Callable[[str], Path]) -> None:
     here = machine("here")
     slow = load(here)
-    changing.remove_client(here, "lost")
+    config_updates.remove_client(here, "lost")
     assert fork_check.take(slow).version == 2
     fork_check.remember(slow)
     shutil.copy(here / "cluster.toml.old", here / "cluster.toml")
@@ -108,11 +108,11 @@ def test_a_machine_may_have_any_version_and_skip_the_rest(machine: Callable[[str
     versions = [
         load(admin),
         edit(admin, 'squash = "none"', 'squash = "root"'),
-        changing.add_client(admin, "new"),
+        config_updates.add_client(admin, "new"),
         edit(admin, 'rights = "rw"', 'rights = "ro"'),
         edit(admin, 'rights = "ro"', 'rights = "rw"'),
-        changing.rotate_server(admin, 0),
-        changing.remove_client(admin, "lost"),
+        config_updates.rotate_server(admin, 0),
+        config_updates.remove_client(admin, "lost"),
     ]
     for place, old in enumerate(versions):
         for new in versions[place:]:
@@ -137,7 +137,7 @@ def test_edits_by_hand_fork_too(machine: Callable[[str], Path]) -> None:
     said = "gives client ann rights rw instead of ro, gives client ann squash root instead of none"
     with pytest.raises(LocalError, match=said):
         fork_check.take(bring(second, first))
-    changing.add_client(second, "new")
+    config_updates.add_client(second, "new")
     with pytest.raises(LocalError, match="version 3 was not made from the version 2"):
         fork_check.take(bring(second, first))
 
@@ -146,7 +146,7 @@ def test_an_edit_needs_a_new_version_but_in_the_first(machine: Callable[[str], P
     here = machine("here")
     running = fork_check.take(load(here), 0)
     fork_check.take(edit(here, 'rights = "rw"', 'rights = "ro"', step=0))
-    changing.add_client(here, "new")
+    config_updates.add_client(here, "new")
     assert successor(running).version == 2
     with pytest.raises(LocalError, match="If you have edited it, increment its version"):
         fork_check.take(edit(here, 'rights = "ro"', 'rights = "rw"', step=0))
@@ -155,7 +155,7 @@ def test_an_edit_needs_a_new_version_but_in_the_first(machine: Callable[[str], P
 
 def test_a_file_that_is_half_copied_is_not_taken_for_its_version(machine: Callable[[str], Path]) -> None:
     admin, other = machine("admin"), machine("other")
-    running, whole = load(other), text_of(changing.add_client(admin, "new"))
+    running, whole = load(other), text_of(config_updates.add_client(admin, "new"))
     (other / "cluster.toml").write_text(whole[: whole.rindex("[[client]]")])
     with pytest.raises(LocalError, match="not the version 2 that its history names"):
         successor(running)
@@ -166,12 +166,12 @@ def test_a_file_that_is_half_copied_is_not_taken_for_its_version(machine: Callab
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_how_a_file_is_saved_makes_no_fork(machine: Callable[[str], Path], encoding: str) -> None:
     here = machine("here")
-    running = changing.add_client(here, "new")
+    running = config_updates.add_client(here, "new")
     digest = running.history[-1][1]
     text = f"# ours\nlocal_sockets = false\n{text_of(running)}".replace(digest, digest.upper())
     (here / "cluster.toml").write_bytes(text.replace("\n", "\r\n").encode(encoding))
     assert not successor(running).local_sockets
-    changing.remove_client(here, "new")
+    config_updates.remove_client(here, "new")
     assert successor(running).version == 3
 
 
@@ -192,17 +192,17 @@ def test_force_on_one_machine_ends_a_fork_on_all(forked: tuple[Path, Path], caps
 
 def test_force_does_not_turn_replicated_contents_off(machine: Callable[[str], Path]) -> None:
     here = machine("here")
-    changing.enable_contents(here)
+    config_updates.enable_contents(here)
     shutil.copy(here / "cluster.toml.old", here / "cluster.toml")
     with pytest.raises(LocalError, match="cannot be turned off"):
-        changing.overrule(here)
+        config_updates.overrule(here)
 
 
 def test_a_file_that_replicas_refuse_does_not_bar_the_way_back(
     machine: Callable[[str], Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     here = machine("here")
-    running = changing.add_client(here, "new")
+    running = config_updates.add_client(here, "new")
     edit(here, "mode = 0o755", "mode = 0o777")
     monkeypatch.setattr("qunfs.cli.config_changes.take_over", lambda _: [successor(running).version])
     with pytest.raises(LocalError, match="genesis cannot change; restore the file"):
@@ -213,7 +213,7 @@ def test_a_file_that_replicas_refuse_does_not_bar_the_way_back(
 
 def test_force_undoes_an_edit_that_only_a_client_has_taken(machine: Callable[[str], Path]) -> None:
     here = machine("here")
-    good = changing.add_client(here, "new")
+    good = config_updates.add_client(here, "new")
     fork_check.take(edit(here, "mode = 0o755", "mode = 0o777"))
     (here / "cluster.toml").write_text(text_of(good))
     command("reload", here, "--force")
@@ -222,21 +222,21 @@ def test_force_undoes_an_edit_that_only_a_client_has_taken(machine: Callable[[st
 
 def test_no_client_gets_the_index_of_one_that_is_gone(machine: Callable[[str], Path]) -> None:
     admin, other = machine("admin"), machine("other")
-    changing.remove_client(admin, "lost")
-    changing.rotate_client(admin, "ann")
+    config_updates.remove_client(admin, "lost")
+    config_updates.rotate_client(admin, "ann")
     bring(admin, other)
-    added = changing.add_client(other, "new")
+    added = config_updates.add_client(other, "new")
     assert (added.client("new").index, "retired_index" in text_of(added)) == (3, False)
     bring(admin, other)
-    changing.overrule(other)
-    assert changing.add_client(bring(other, admin).directory, "next").client("next").index == 4
+    config_updates.overrule(other)
+    assert config_updates.add_client(bring(other, admin).directory, "next").client("next").index == 4
 
 
 def test_no_client_is_added_past_the_last_index(machine: Callable[[str], Path]) -> None:
     here = machine("here")
     before = edit(here, "format = 1", f"format = 1\nretired_index = {2**32 - 1}")
     with pytest.raises(LocalError, match="no index follows"):
-        changing.add_client(here, "new")
+        config_updates.add_client(here, "new")
     assert load(here) == before
 
 
@@ -251,9 +251,9 @@ def test_replicas_of_another_line_are_named_and_stop_a_change(forked: tuple[Path
     answers = [{"file_version": 2, "file_hash": link_of(theirs)[1]}]
     assert ["a fork" in one.text for one in older(ClusterStatus(ours, answers), ())] == [True]
     assert older(ClusterStatus(theirs, answers), ()) == []
-    members.require_newest_of(ClusterStatus(theirs, answers))
+    membership_changes.require_newest_of(ClusterStatus(theirs, answers))
     with pytest.raises(LocalError, match="not made from the file of replica 0"):
-        members.require_newest_of(ClusterStatus(ours, answers))
+        membership_changes.require_newest_of(ClusterStatus(ours, answers))
 
 
 def test_the_hashes_of_a_written_file_stay_what_they_are(tmp_path: Path) -> None:
@@ -273,7 +273,7 @@ def test_a_remark_called_history_still_loads(made: Cluster, tmp_path: Path, note
 
 def test_clients_are_listed(machine: Callable[[str], Path], capsys: pytest.CaptureFixture) -> None:
     here = machine("here")
-    changing.add_client(here, "guest", rights="ro", squash="root", uids=(1000, 1999))
+    config_updates.add_client(here, "guest", rights="ro", squash="root", uids=(1000, 1999))
     shutil.rmtree(here / "clients" / "guest")
     command("client", "list", here)
     lines = [line.split() for line in capsys.readouterr().out.splitlines()]

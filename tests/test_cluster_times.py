@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from qunfs.cluster import FILE_NAME, Times, changing, create, load
-from qunfs.cluster.comparing import changes
+from qunfs.cluster import FILE_NAME, Times, config_updates, create, load
+from qunfs.cluster.config_diff import changes
 from qunfs.cluster.history import link_of
-from qunfs.cluster.successor import successor
+from qunfs.cluster.reload_check import successor
 from qunfs.cluster.times import parse_times
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -27,14 +27,14 @@ def test_the_defaults_are_not_written(tmp_path) -> None:
 
 def test_times_outlast_a_change_of_the_file(tmp_path) -> None:
     made_with(tmp_path, times=parse_times("Rest-After=2s, bury_after = 90m,scrub_every=30d"))
-    changed = changing.add_client(tmp_path, "another")
+    changed = config_updates.add_client(tmp_path, "another")
     assert changed.times == Times(rest_after_s=2, bury_after_s=5400, scrub_every_s=30 * 86400)
     assert changed.limits == replace(DEFAULT_LIMITS, rest_after_s=2, bury_after_s=5400)
 
 
 def test_other_times_make_another_version(tmp_path) -> None:
     path = made_with(tmp_path)
-    old = changing.add_client(tmp_path, "another")
+    old = config_updates.add_client(tmp_path, "another")
     path.write_text(path.read_text() + '[times]\nbury_after = "2H"\n')
     assert link_of(load(tmp_path)) != link_of(old)
     with pytest.raises(LocalError, match="increment its version"):

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from qunfs import cluster
-from qunfs.cluster import changing, watcher
+from qunfs.cluster import config_updates, watcher
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -15,7 +15,7 @@ from qunfs.protocol.model.errors import LocalError
 def old(tmp_path):
     """Version 1, while the file has version 2."""
     made = cluster.create(tmp_path / "c", b=0, clients=1)
-    changing.add_client(made.directory, "new")
+    config_updates.add_client(made.directory, "new")
     return made
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.harness.document import document, save
+from qunfs.bench.harness.result_format import document, save
 from qunfs.bench.report.attack_table import WORKS
 from qunfs.bench.system import processes_of
 from qunfs.host import mounts

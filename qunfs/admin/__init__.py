@@ -3,7 +3,7 @@
 * ``session.py`` runs work through a temporary client.  Read it first.
 * ``servers.py`` starts this machine's processes, and ``empty_start.py`` decides whether a server may start without
   data.
-* ``members.py``, ``rebuild.py``, ``resize.py`` and ``upgrade.py`` change a running cluster.
+* ``membership_changes.py``, ``rebuild.py``, ``resize.py`` and ``upgrade.py`` change a running cluster.
 * ``compact.py`` and ``contents.py`` support maintenance of the replicas and the block servers.
 * ``inspect.py``, ``locks.py``, ``mounts.py`` and ``scan_reports.py`` report on objects, locks, mounts and scan results.
 

@@ -22,8 +22,8 @@ from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.evidence import Finding, Ground
 from qunfs.snapshots.catalog import Catalog
 from qunfs.upkeep import garbage_collection, job_records, notices, scrubbing
-from qunfs.upkeep.inventory import Inventory
-from qunfs.upkeep.presence import suspects_to_tell
+from qunfs.upkeep.inventory import BlockInventory
+from qunfs.upkeep.mount_heartbeats import suspects_to_tell
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.server_group import CONNECT_S, BlockServerGroup
 
@@ -59,7 +59,7 @@ async def surveying(
         holders = BlockServerGroup(await connected(BlockClient(core.cluster, client)), others)
         seal, inventory = (
             ContentsCipher(core.cluster.contents_key(client)),
-            stack.enter_context(Inventory(core.cluster.n)),
+            stack.enter_context(BlockInventory(core.cluster.n)),
         )
         yield ReferenceScan(core, holders, seal, inventory, lambda *state: show(bar(*state)))
 

@@ -2,7 +2,7 @@
 
 Such a server is rebuilt from a quorum of the others, and counts as faulty until then.  If too many start empty, none
 can be rebuilt, and their old data is no longer accepted, even if its disk was merely unmounted.  Unlike the check
-before stopping a server (:mod:`qunfs.health.guard`), this one must let a new cluster start.
+before stopping a server (:mod:`qunfs.health.stop_safety`), this one must let a new cluster start.
 """
 
 import shlex
@@ -16,7 +16,7 @@ from qunfs.health.direct_queries import status_of_others
 from qunfs.health.replicas import ClusterStatus
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
-from qunfs.scan.replica_status import Stage
+from qunfs.scan.replica_status import StartupStage
 
 BEGIN_SECONDS_MAX: Final = 5.0
 """Maximum time to wait for newly started replicas to hear from each other."""
@@ -65,7 +65,7 @@ def require_spare(loaded: Cluster, fresh: Sequence[int], others: Sequence[int]) 
 
 def rebuilding(status: ClusterStatus) -> list[int]:
     """Return the replicas that are rebuilding, or may be about to."""
-    return status.those(lambda one: one.stage in (Stage.ANNOUNCING, Stage.REBUILDING))
+    return status.those(lambda one: one.stage in (StartupStage.ANNOUNCING, StartupStage.REBUILDING))
 
 
 def require_redundancy(cluster: Cluster, server: int) -> None:

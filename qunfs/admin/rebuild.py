@@ -10,7 +10,7 @@ from qunfs.admin.empty_start import require_may_start_empty, require_redundancy
 from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
-from qunfs.health import guard
+from qunfs.health import stop_safety
 from qunfs.health.collect import collect_servers
 from qunfs.health.replicas import progress
 from qunfs.host import processes, systemd_units
@@ -36,7 +36,7 @@ def discard(cluster: Cluster, server: int, force: bool) -> Path | None:
         # Check now, or the start would be refused only after the data is gone.
         require_may_start_empty(cluster, [server])
     else:
-        guard.require(collect_servers(cluster), guard.Action.REBUILD, server)
+        stop_safety.require(collect_servers(cluster), stop_safety.Action.REBUILD, server)
     systemd_units.stop(cluster, [server])
     return set_aside(cluster.data_directory(server)) if cluster.data_directory(server).exists() else None
 

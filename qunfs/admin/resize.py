@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 import trio
 
 from qunfs.admin.contents import bar
-from qunfs.admin.members import reload_replicas
+from qunfs.admin.membership_changes import reload_replicas
 from qunfs.admin.servers import running_here, start
 from qunfs.admin.session import OBJECTS_KEPT
 from qunfs.base.exception_groups import main_error
@@ -27,24 +27,24 @@ from qunfs.base.paths import sync_directory
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.encryption import ContentsCipher
 from qunfs.cluster import FILE_NAME, Cluster, keys, load, resizing
-from qunfs.cluster.contents import any_key
 from qunfs.cluster.credentials import superuser_of
-from qunfs.driver.base import Driver
+from qunfs.cluster.replication_setup import any_key
+from qunfs.driver.base import ClientNetworkDriver
 from qunfs.driver.client import QuClient
-from qunfs.health import guard
+from qunfs.health import stop_safety
 from qunfs.health.collect import collect_servers, new_servers
 from qunfs.health.replicas import CLOSED, ClusterStatus, what_is_missing
 from qunfs.host import processes, systemd_units
 from qunfs.mirror.change_feed import SILENT_MAX_S
 from qunfs.mirror.copy_progress import CopyProgress
 from qunfs.objects import REGISTRY
-from qunfs.protocol.client.passes import View
+from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.resize.blocks import BlockMover
 from qunfs.resize.objects import ObjectMover
 from qunfs.snapshots.scrubbing import scrub_snapshots
-from qunfs.upkeep.inventory import Inventory
+from qunfs.upkeep.inventory import BlockInventory
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.scrubbing import ScrubResult
 from qunfs.upkeep.server_group import CONNECT_S, BlockServerGroup, left_out_lines
@@ -77,7 +77,7 @@ class OperatorActionNeeded(LocalError):
         self.steps = list(steps)
 
 
-class _Connections(NamedTuple):
+class _ServerSetConnections(NamedTuple):
     """The connections to the old or the new servers, made with one of the resize command's client keys."""
 
     core: QuClient
@@ -314,14 +314,14 @@ class ResizeRun:
 
 
 @asynccontextmanager
-async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> AsyncIterator[_Connections]:
+async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> AsyncIterator[_ServerSetConnections]:
     """Connect to old or new servers with the resize command's client ``key``.  Raises LocalError after long waits."""
     cluster = as_key(cluster, key)
     core = QuClient(cluster, key, REGISTRY, OBJECTS_KEPT)
     core.use_view(View.REPLICAS)
     blocks = BlockClient(cluster, key) if with_blocks and cluster.replicates_contents else None
 
-    async def keep(driver: Driver[Any], task_status: trio.TaskStatus[None]) -> None:
+    async def keep(driver: ClientNetworkDriver[Any], task_status: trio.TaskStatus[None]) -> None:
         async with driver.running(connect_s=0.0 if driver is core else 1.0):
             task_status.started()
             while (waiting := driver.waiting(SILENT_MAX_S)) is None:  # noqa: ASYNC110 - there is no event to wait for
@@ -331,7 +331,7 @@ async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> As
     async with trio.open_nursery() as nursery:
         for driver in filter(None, (core, blocks)):
             await nursery.start(keep, driver)
-        yield _Connections(core, blocks)
+        yield _ServerSetConnections(core, blocks)
         nursery.cancel_scope.cancel()
 
 
@@ -375,7 +375,7 @@ async def check_snapshots(
 async def _scrub(new: Cluster, client: str, source: BlockServerGroup, show: Callable[[str], None]) -> ScrubResult:
     holders, core = BlockServerGroup(BlockClient(new, client), source), QuClient(new, client, REGISTRY, OBJECTS_KEPT)
     async with source.blocks.running(connect_s=CONNECT_S), holders.blocks.running(connect_s=CONNECT_S):
-        with Inventory(new.n) as inventory:
+        with BlockInventory(new.n) as inventory:
             seal = ContentsCipher(new.contents_key(client))
             return await scrub_snapshots(
                 ReferenceScan(core, holders, seal, inventory, lambda *state: show(bar(*state)))
@@ -408,7 +408,10 @@ class ResizeReadiness:
     def __init__(self, cluster: Cluster) -> None:
         old, new = (collect_servers(as_key(one, "copy"), "copy") for one in cluster.sets())
         self.old, self.new = old.status, new.status
-        self._faults = {"old": guard.obstacles(old, guard.Action.RESIZE), "new": guard.faults(new, guard.Action.JOIN)}
+        self._faults = {
+            "old": stop_safety.obstacles(old, stop_safety.Action.RESIZE),
+            "new": stop_safety.faults(new, stop_safety.Action.JOIN),
+        }
 
     def steps(self) -> Iterator[str]:
         """Yield the operator's steps that must precede closing the old servers to clients, each with its machine."""

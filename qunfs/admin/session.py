@@ -14,7 +14,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.client.passes import View
+from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
 from qunfs.scan.object_lists import PATIENCE_S

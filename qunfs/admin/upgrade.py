@@ -10,13 +10,13 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from qunfs.admin.members import require_newest_of
+from qunfs.admin.membership_changes import require_newest_of
 from qunfs.admin.servers import of_this_machine, running_here, start
 from qunfs.base.formatting import named
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import LISTEN, TCP_ONLY
 from qunfs.driver.base import REDIAL_MAX_S
-from qunfs.health import guard
+from qunfs.health import stop_safety
 from qunfs.health.codes import Problem
 from qunfs.health.collect import collect_servers
 from qunfs.health.direct_queries import keys_here, status_as
@@ -26,7 +26,7 @@ from qunfs.host import log_file, processes, systemd_units
 from qunfs.native import PURE
 from qunfs.net.version_negotiation import RELEASE
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
+from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 from qunfs.protocol.model.quorum import mask_of
 
 _POLL_S: Final = 0.3
@@ -41,7 +41,7 @@ class ConnectedProgram(NamedTuple):
     newest_protocol: int
 
 
-class Releases:
+class RunningReleases:
     """The releases of the servers and their connected clients, as reported by the replicas."""
 
     def __init__(self, status: ClusterStatus) -> None:
@@ -95,7 +95,7 @@ def require_may_finish(cluster: Cluster, client: str | None, force: bool) -> str
                 f"nothing changed: to skip a protocol, first stop {named('server', running)} and all others"
             )
         return None
-    releases = Releases(status_as(cluster, keys_here(cluster, client), range(cluster.n)))
+    releases = RunningReleases(status_as(cluster, keys_here(cluster, client), range(cluster.n)))
     require_newest_of(releases.status)
     if cluster.protocol == PROTOCOL:
         if cluster.quorums.exceeds_malevolent(mask_of(ahead := releases.newer_servers())):
@@ -109,7 +109,7 @@ def require_may_finish(cluster: Cluster, client: str | None, force: bool) -> str
     return old and f"until they run this release, these are locked out{waiting}: {old}"
 
 
-def next_step(releases: Releases, release: str, directory: str) -> str:
+def next_step(releases: RunningReleases, release: str, directory: str) -> str:
     """Return the operator's next step in upgrading the cluster to ``release``, which is this program's release."""
     status = releases.status
     behind = status.those(lambda one: one.protocol < releases.protocol)
@@ -165,15 +165,15 @@ class RollingRestart:
         collect_servers(self._cluster, self._client)  # Fail now if this release cannot serve the cluster's protocol.
         return servers
 
-    def await_others(self, server: int | None = None, action: guard.Action = guard.Action.STOP) -> None:
+    def await_others(self, server: int | None = None, action: stop_safety.Action = stop_safety.Action.STOP) -> None:
         """Wait until ``server``, or any one server if it is None, can safely stop.  Raises LocalError on timeout."""
-        view = self._await("no server may stop", lambda view: guard.obstacles(view, action, server))
-        for problem in guard.obstacles(view, guard.Action.STOP, server):
+        view = self._await("no server may stop", lambda view: stop_safety.obstacles(view, action, server))
+        for problem in stop_safety.obstacles(view, stop_safety.Action.STOP, server):
             self._warn(f"stop no other server yet: {problem}; {problem.remedy}")
 
     def await_back(self, server: int) -> ClusterView:
         """Wait until a restarted server is back, and its clients have had time to reconnect.  Raises LocalError."""
-        now = self._await(f"server {server} is not back", lambda view: guard.still_restarting(view, server))
+        now = self._await(f"server {server} is not back", lambda view: stop_safety.still_restarting(view, server))
         time.sleep(REDIAL_MAX_S)
         return now
 
@@ -218,7 +218,7 @@ class RollingRestart:
     def _await(self, failure: str, obstacles: Callable[[ClusterView], list[Problem]]) -> ClusterView:
         """Poll the cluster until ``obstacles`` returns none, and return that view.  Raises LocalError on timeout."""
         end = time.monotonic() + self._seconds
-        while obstacle := guard.describe(obstacles(now := collect_servers(self._cluster, self._client))):
+        while obstacle := stop_safety.describe(obstacles(now := collect_servers(self._cluster, self._client))):
             if time.monotonic() > end:
                 raise LocalError(
                     f"{failure} after {self._seconds:g} s: {obstacle}; see: qunfs status {self._directory}"

@@ -181,7 +181,7 @@ class Attack:
         )
 
 
-class Neighbours(Attack):
+class HonestNeighbourLoad(Attack):
     """Increment a private counter as a correct client would, to measure the cost of sharing the machine."""
 
     def __init__(self, client: int, quorums: QuorumSystem, target: int, chance: Random) -> None:
@@ -292,7 +292,7 @@ KINDS: Final[Mapping[str, type[Attack]]] = {
     "tiny-frames": TinyFrames,
     "unknown-ids": UnknownIds,
     "parked-requests": ParkedRequests,
-    "neighbours": Neighbours,
+    "neighbours": HonestNeighbourLoad,
 }
 OF_READERS: Final[Sequence[str]] = ("barriers", "copies")
 """Names of the attacks that a read-only client can also carry out."""

@@ -14,7 +14,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final, cast
 
-from qunfs.adversary import relentless
+from qunfs.adversary import adaptive_liars
 from qunfs.adversary.lies import Objects, damaged, mutated, under_a_barrier, with_histories, wrong_answers, wrong_data
 from qunfs.adversary.lying import LyingReplica
 from qunfs.cluster import Cluster, load
@@ -57,7 +57,7 @@ class CorruptMacs(LyingReplica):
         return damaged(vector, range(self.quorums.n), lambda: bytes(MAC_BYTES))
 
 
-class CorruptMac(CorruptMacs):
+class CorruptMacForOneServer(CorruptMacs):
     """A replica whose MACs are invalid for just one other server, so that clients cannot tell which of the two lies."""
 
     def _spoilt(self, vector: bytes) -> bytes:
@@ -107,7 +107,7 @@ class Replay(LyingReplica):
         return archive[0]
 
 
-class Complaints(LyingReplica):
+class FalseMacComplaints(LyingReplica):
     """A replica that refuses every update, claiming that all other servers' authenticators are invalid."""
 
     def lie(self, reply: Reply, objects: Objects) -> Reply:
@@ -252,10 +252,10 @@ KINDS: Final[Mapping[str, Callable[..., Replica]]] = {
     "wrong-answers": WrongAnswers,
     "wrong-data": WrongData,
     "corrupt-macs": CorruptMacs,
-    "corrupt-mac": CorruptMac,
+    "corrupt-mac": CorruptMacForOneServer,
     "forged-barriers": ForgedBarriers,
     "forged-times": ForgedTimes,
-    "complaints": Complaints,
+    "complaints": FalseMacComplaints,
     "refusals": Refusals,
     "mutations": Mutations,
     "replay": Replay,
@@ -275,18 +275,18 @@ def main(arguments: Sequence[str] | None = None) -> int:
     )
     parser.add_argument("directory", type=Path, metavar="DIR", help="the cluster's directory")
     parser.add_argument("--server", type=int, required=True, metavar="I", help="the replica's number")
-    parser.add_argument("--kind", choices=[*KINDS, *relentless.KINDS], default="wrong-answers", help="how it lies")
+    parser.add_argument("--kind", choices=[*KINDS, *adaptive_liars.KINDS], default="wrong-answers", help="how it lies")
     parser.add_argument("--durability", choices=("sync", "async"), default="sync")
     cues = parser.add_mutually_exclusive_group()
     cues.add_argument(
-        "--once", type=Path, metavar="FILE", help=f"be honest until FILE exists; for {', '.join(relentless.KINDS)}"
+        "--once", type=Path, metavar="FILE", help=f"be honest until FILE exists; for {', '.join(adaptive_liars.KINDS)}"
     )
     cues.add_argument(
         "--while", dest="cue", type=Path, metavar="FILE", help="like --once, but lie only while FILE exists"
     )
     given = parser.parse_args(arguments)
     cue, lasts = given.once or given.cue, given.cue is None
-    if cue is not None and given.kind not in relentless.KINDS:
+    if cue is not None and given.kind not in adaptive_liars.KINDS:
         parser.error(f"--kind {given.kind} lies from the beginning: leave out {'--once' if lasts else '--while'}")
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     try:
@@ -302,7 +302,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _factory(kind: str, cue: Path | None, lasts: bool) -> Callable[..., Replica]:
     if kind in KINDS:
         return KINDS[kind]
-    return relentless.KINDS[kind] if cue is None else partial(relentless.KINDS[kind], begun=cue.exists, lasts=lasts)
+    return (
+        adaptive_liars.KINDS[kind]
+        if cue is None
+        else partial(adaptive_liars.KINDS[kind], begun=cue.exists, lasts=lasts)
+    )
 
 
 def _run(cluster: Cluster, server: int, durability: Any, replica: Callable[..., Replica]) -> int:

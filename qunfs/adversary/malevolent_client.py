@@ -18,7 +18,7 @@ from qunfs.adversary.attacks import KINDS, Attack
 from qunfs.cluster import Cluster, load
 from qunfs.net.connection import Connection, send_each
 from qunfs.net.reactor import Reactor
-from qunfs.net.stop_signals import Stopping
+from qunfs.net.stop_signals import StopSignals
 from qunfs.net.tls import Peer
 from qunfs.objects.ids import FIRST_COUNTER
 from qunfs.protocol.model.errors import LocalError, QunfsError
@@ -73,7 +73,7 @@ class MalevolentClient:
 
     # ---- the attack
 
-    def run(self, stopping: Stopping, rate: float, seconds: float) -> None:
+    def run(self, stopping: StopSignals, rate: float, seconds: float) -> None:
         """Attack at up to ``rate`` rounds per second, until a signal arrives or ``seconds`` have passed.
 
         Raise LocalError if no quorum can be reached at the start.
@@ -100,7 +100,7 @@ class MalevolentClient:
         self.rounds += 1
         self.sent += len(out)
 
-    def _connect(self, stopping: Stopping) -> None:
+    def _connect(self, stopping: StopSignals) -> None:
         end = time.monotonic() + START_S
         while len(self._connections) < self._cluster.quorums.q and stopping.signal is None:
             now = time.monotonic()
@@ -146,7 +146,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         chance = Random(os.urandom(16))  # noqa: S311 - nothing is secret
         attack = KINDS[given.kind](cluster.client(given.client).index, cluster.quorums, given.target, chance)
         made = MalevolentClient(cluster, given.client, attack)
-        stopping = Stopping()
+        stopping = StopSignals()
         stopping.listen()
         with stopping.waking(made.reactor):
             made.run(stopping, rate, given.seconds)

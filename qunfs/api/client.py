@@ -18,7 +18,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
 from qunfs.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome, register
 from qunfs.own_types.ids import OWN_TYPE, id_of
-from qunfs.own_types.object_type import MethodError, OwnMethod
+from qunfs.own_types.object_type import MethodError, UserDefinedMethod
 from qunfs.own_types.values import encoded, packed, unpacked
 from qunfs.protocol.model.errors import LocalError, OperationRefused, OutcomeUnknown, WrongType
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply
@@ -66,13 +66,13 @@ class Client:
         self.nfs: Final = MetadataService(core, core.cluster.n, secrets.randbits)
         """The file system's namespace, with one method for each NFSv3 procedure."""
 
-    async def call(self, method: OwnMethod[P, R], name: str, /, *args: P.args, **kwargs: P.kwargs) -> R:
+    async def call(self, method: UserDefinedMethod[P, R], name: str, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run a query or an update on the object of this name, and return its result.  Wait until a quorum replies.
 
         Raise MethodError, OutcomeUnknown or OperationRefused if the call fails, and TypeError or ValueError for
         arguments that cannot be sent.
         """
-        if not isinstance(method, OwnMethod):
+        if not isinstance(method, UserDefinedMethod):
             raise TypeError(f"{method!r} is neither a query nor an update of an ObjectType")
         encoded(name, "the name of an object")
         arguments = packed([list(args), kwargs], "the list of arguments")
@@ -89,7 +89,7 @@ class Client:
         result: R = unpacked(outcome.result)
         return result
 
-    async def _outcome(self, method: OwnMethod[..., Any], name: str, arguments: bytes) -> CallOutcome:
+    async def _outcome(self, method: UserDefinedMethod[..., Any], name: str, arguments: bytes) -> CallOutcome:
         """Dry-run a method as a query, then send updates that apply its changes until one finds the expected state.
 
         If the returned outcome has an error, the call has changed nothing.
@@ -123,7 +123,7 @@ class Client:
             return CallOutcome(0, why)
         raise _UpdateInDoubt(f"{method} of {name!r} may or may not take effect, so query before you retry it: {why}")
 
-    async def _try(self, method: OwnMethod[..., Any], trial: Call) -> CallOutcome:
+    async def _try(self, method: UserDefinedMethod[..., Any], trial: Call) -> CallOutcome:
         try:
             (answer,) = await self._core.query(trial)
         except WrongType:
@@ -132,7 +132,7 @@ class Client:
             raise _unknown(method) from error
         return CallOutcome(*unpacked(answer.value))
 
-    async def _commit(self, method: OwnMethod[..., Any], commit: Call) -> CallOutcome:
+    async def _commit(self, method: UserDefinedMethod[..., Any], commit: Call) -> CallOutcome:
         try:
             return CallOutcome(*unpacked(await self._core.update(commit)))
         except OutcomeUnknown as unknown:  # Resending is safe: the object detects duplicates by their random id.
@@ -176,7 +176,7 @@ class Client:
         )
 
 
-def _unknown(method: OwnMethod[..., Any]) -> OperationRefused:
+def _unknown(method: UserDefinedMethod[..., Any]) -> OperationRefused:
     return OperationRefused(
         f"replicas do not have the version of {method} that is in {method.of._file}: "
         "stop the cluster, and give the type to start_cluster on each machine"

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.bench.baselines.pbft import runner as pbft
-from qunfs.bench.harness.document import Figures
 from qunfs.bench.harness.replicas import observed
+from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.harness.runs import ATTEMPTS, Servers, Tell, Timing
 from qunfs.bench.system import System, mount, temporary_replicas
 from qunfs.bench.workloads.counters import contention, counter
@@ -63,7 +63,7 @@ FULL: Final = Plan(
 
 
 @dataclass(slots=True)
-class Progress:
+class ProgressCallbacks:
     """Callbacks that receive the start of each step, progress within a step, and each finished result record."""
 
     step: Tell
@@ -72,13 +72,13 @@ class Progress:
 
 
 @dataclass(slots=True)
-class Comparison:
+class PaperBenchmarkSuite:
     """A run of the Q/U paper's benchmarks, which collects the result records by workload."""
 
     plan: Plan
     durability: str
     place: Path | None
-    tell: Progress
+    tell: ProgressCallbacks
     records: dict[str, list[Figures]] = field(default_factory=dict)
     left_out: list[int] = field(default_factory=list)
     """Fault levels at which only the counter benchmarks ran, because the time budget was spent."""

@@ -7,6 +7,9 @@ from typing import Final, NamedTuple
 
 from qunfs.block_server.log import HEADER_BYTES, PAGE_BYTES, SEGMENT_BYTES, Record
 from qunfs.blocks.messages import NAMES_MAX, Listed
+from qunfs.compat.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
 
 FILE_NAME: Final = "index.db"
 _FOOTPRINT: Final = f"({{}}.size + {HEADER_BYTES + PAGE_BYTES - 1}) / {PAGE_BYTES} * {PAGE_BYTES}"
@@ -83,7 +86,7 @@ def is_damage(error: sqlite3.DatabaseError) -> bool:
     return error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
-class Entry(NamedTuple):
+class IndexEntry(NamedTuple):
     """An index entry: a block's log record, the time of its last PUT, and the time of its garbage mark or 0."""
 
     record: Record
@@ -99,10 +102,10 @@ class Index:
         self.end: int = self._db.execute("SELECT place FROM indexed").fetchone()[0]
         """Log position up to which records are indexed."""
 
-    def find(self, name: bytes) -> Entry | None:
+    def find(self, name: bytes) -> IndexEntry | None:
         """Return a block's entry, or None if it is not indexed."""
         row = self._db.execute("SELECT * FROM blocks WHERE name = ?", (name,)).fetchone()
-        return None if row is None else Entry(Record(*row[:4]), *row[4:])
+        return None if row is None else IndexEntry(Record(*row[:4]), *row[4:])
 
     def page(self, after: bytes) -> list[Listed]:
         """Return the next page of blocks in name order, starting after the name ``after``."""
@@ -121,7 +124,7 @@ class Index:
         """Return whether a segment has no blocks left."""
         return self._db.execute("SELECT 1 FROM segments WHERE segment = ? AND blocks", (segment,)).fetchone() is None
 
-    def save(self, entries: Iterable[Entry], end: int) -> None:
+    def save(self, entries: Iterable[IndexEntry], end: int) -> None:
         """Insert or update entries, and record that the log is indexed up to position ``end``."""
         with self._db:
             self._db.executemany(_SAVE, [(*entry.record, entry.put_ns, entry.condemned_ns) for entry in entries])

@@ -14,7 +14,7 @@ _UNKNOWN: Final = b""
 """Placeholder name for lost blocks and pins whose names are unknown."""
 
 
-class Losses:
+class LostDataRecord:
     """The blocks and pins that a server has lost.  Saved in the index, or kept only in memory if the disk is full."""
 
     def __init__(self, index: Index, clock: Callable[[], int]) -> None:

@@ -14,7 +14,7 @@ from qunfs.block_server.request_handler import RequestHandler
 from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore, log
 from qunfs.block_server.supervisor import pid_file
-from qunfs.blocks import buffers
+from qunfs.blocks import malloc_tuning
 from qunfs.cluster import Cluster
 from qunfs.host import metrics_channel
 from qunfs.protocol.model.errors import QunfsError
@@ -40,7 +40,7 @@ def run(
         if line is not None:
             service.reactor.add_reader(line.fileno(), lambda: metrics_channel.answer(line, service.figures))
         _write_pid_file(pid_file(cluster, server))
-        buffers.keep_freed()
+        malloc_tuning.keep_freed()
         priority.lower_process()
         while not priority.lower_session():
             service.step()

@@ -22,8 +22,8 @@ from qunfs.block_server.store import log
 from qunfs.blocks import messages
 from qunfs.blocks.messages import GET, MORE, PUT, QUESTION, WATCH, Status, Verb
 from qunfs.cluster import Client, Cluster
+from qunfs.cluster.reload_check import renewed_servers
 from qunfs.cluster.resize_gate import ResizeGate
-from qunfs.cluster.successor import renewed_servers
 from qunfs.cluster.watcher import LOOK_S, ConfigWatcher
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor

@@ -19,9 +19,9 @@ from qunfs.base.formatting import counted
 from qunfs.block_server import index, pins
 from qunfs.block_server.folder import FORMAT as FORMAT
 from qunfs.block_server.folder import DataDirectory
-from qunfs.block_server.index import Entry, Index
+from qunfs.block_server.index import Index, IndexEntry
 from qunfs.block_server.log import SEGMENT_BYTES, SUFFIX, Log, Record, footprint
-from qunfs.block_server.losses import Losses
+from qunfs.block_server.losses import LostDataRecord
 from qunfs.block_server.pins import Pins
 from qunfs.blocks.messages import (
     PROMISE,
@@ -35,8 +35,8 @@ from qunfs.blocks.messages import (
     Usage,
 )
 from qunfs.blocks.names import NAME_BYTES, name_of
+from qunfs.protocol.model.change_feed_pages import ChangeFeedPage, ChangeLog
 from qunfs.protocol.model.errors import StorageError
-from qunfs.protocol.model.news import ChangeLog, News
 
 log = logging.getLogger("qunfs.blocks")
 
@@ -57,7 +57,7 @@ _DATABASES: Final = (index.FILE_NAME, pins.FILE_NAME)
 T = TypeVar("T")
 
 
-def may_condemn(entry: Entry, began_ns: int, opened_ns: int) -> bool:
+def may_condemn(entry: IndexEntry, began_ns: int, opened_ns: int) -> bool:
     """Return whether an unmarked block may be marked as garbage by a collection that began at ``began_ns``.
 
     It may not if it was put since then, or if the store was opened since then and may have forgotten such a PUT.
@@ -65,7 +65,7 @@ def may_condemn(entry: Entry, began_ns: int, opened_ns: int) -> bool:
     return not entry.condemned_ns and max(entry.put_ns, opened_ns) < began_ns
 
 
-def may_delete(entry: Entry, before_ns: int) -> bool:
+def may_delete(entry: IndexEntry, before_ns: int) -> bool:
     """Return whether a block has been marked as garbage, without interruption, since before ``before_ns``."""
     return 0 < entry.condemned_ns < before_ns
 
@@ -78,7 +78,7 @@ def is_spared(pinned_until_ns: int, before_ns: int, now_ns: int) -> bool:
     return pinned_until_ns >= min(before_ns, now_ns)
 
 
-def is_charged(entry: Entry | None, owner: int) -> bool:
+def is_charged(entry: IndexEntry | None, owner: int) -> bool:
     """Return whether a PUT adds to its client's quota usage: the block is new, or is another client's garbage."""
     return entry is None or (entry.condemned_ns > 0 and entry.record.owner != owner)
 
@@ -101,7 +101,7 @@ class BlockStore:
         missing = [name for name in _DATABASES if folder.lacks(name)]
         self._log = Log(directory, folder.secret, durable)
         self._index = self._retry_without_ballast(lambda: Index(directory))
-        self.losses: Final = Losses(self._index, clock)
+        self.losses: Final = LostDataRecord(self._index, clock)
         for name in missing:
             self.losses.note(f"{directory / name} was lost")
         try:
@@ -110,7 +110,7 @@ class BlockStore:
             self._index.close()
             raise
         self._retry_without_ballast(folder.upgrade)
-        self._recent: dict[bytes, Entry] = {}
+        self._recent: dict[bytes, IndexEntry] = {}
         self.change_log = ChangeLog(NAME_BYTES)
         self._owes_pardon = False
         self._segment = -1
@@ -299,7 +299,7 @@ class BlockStore:
             self._retry_without_ballast(lambda: self._pins.drop_oldest(before_ns, version, began_ns, self._clock()))
             log.warning("the snapshots before %s are dropped", time.ctime(before_ns // 10**9))
 
-    def news(self, cursor: bytes) -> News:
+    def news(self, cursor: bytes) -> ChangeFeedPage:
         """Return a page of the change feed for a resize: blocks put, pinned, marked or unmarked since ``cursor``."""
 
         def listing(after: bytes) -> list[bytes]:
@@ -317,7 +317,9 @@ class BlockStore:
         changed = []
         for name, entry in here.items():
             record = entry.record._replace(owner=promises[name].owner or entry.record.owner)
-            if (carried := Entry(record, entry.put_ns, self._clock() if promises[name].is_condemned else 0)) != entry:
+            if (
+                carried := IndexEntry(record, entry.put_ns, self._clock() if promises[name].is_condemned else 0)
+            ) != entry:
                 changed.append(carried)
         self._save(changed)
         self._count()
@@ -343,7 +345,7 @@ class BlockStore:
         entry, pin = self._find(name), self._pins.of(name, self._clock())
         return b"" if entry is None else name + PROMISE.pack(entry.record.owner, *pin, entry.condemned_ns > 0)
 
-    def _is_here(self, entry: Entry) -> bool:
+    def _is_here(self, entry: IndexEntry) -> bool:
         """Return whether an indexed block is neither known to be damaged nor erased.
 
         A crash during a deletion leaves entries for erased blocks.  These are always marked and unpinned, so only such
@@ -408,15 +410,15 @@ class BlockStore:
                 log.info("rebuilding the index of %s", self._directory)
                 self._catch_up()
 
-    def _find(self, name: bytes) -> Entry | None:
+    def _find(self, name: bytes) -> IndexEntry | None:
         return self._recent.get(name) or self._index.find(name)
 
     def _add(self, record: Record) -> None:
-        self._recent[record.name] = Entry(record, self._clock())
+        self._recent[record.name] = IndexEntry(record, self._clock())
         self._blocks += 1
         self._bytes[record.owner] += footprint(record.size)
 
-    def _put_again(self, entry: Entry, block: bytes | memoryview, owner: int) -> None:
+    def _put_again(self, entry: IndexEntry, block: bytes | memoryview, owner: int) -> None:
         record = entry.record
         if self._log.read(record) is None:
             self._log.write(record, block)
@@ -426,32 +428,32 @@ class BlockStore:
             self._bytes[record.owner] -= footprint(record.size)
             self._bytes[owner] += footprint(record.size)
             record = record._replace(owner=owner)
-        self._recent[record.name] = Entry(record, self._clock())
+        self._recent[record.name] = IndexEntry(record, self._clock())
         self._owes_pardon |= bool(entry.condemned_ns)
         self.losses.forget([record.name])
 
-    def _reset_future_times(self, entries: list[Entry], now: int) -> None:
+    def _reset_future_times(self, entries: list[IndexEntry], now: int) -> None:
         """Reset PUT times and garbage marks that lie in the future.
 
         Times from a clock that was years ahead would otherwise keep garbage for years.
         """
         self._opened_ns = min(self._opened_ns, now)
         early = [entry for entry in entries if max(entry.put_ns, entry.condemned_ns) > now]
-        self._save([Entry(entry.record, now) for entry in early])
+        self._save([IndexEntry(entry.record, now) for entry in early])
         self._count_marks(early, 0)
 
-    def _entries(self, names: Sequence[bytes]) -> list[Entry]:
+    def _entries(self, names: Sequence[bytes]) -> list[IndexEntry]:
         self._catch_up()
         return [entry for name in set(names) if (entry := self._index.find(name)) is not None]
 
-    def _mark(self, entries: list[Entry], condemned_ns: int) -> set[bytes]:
+    def _mark(self, entries: list[IndexEntry], condemned_ns: int) -> set[bytes]:
         self._save([entry._replace(condemned_ns=condemned_ns) for entry in entries])
         self._count_marks(entries, condemned_ns)
         for entry in entries:
             self.change_log.note(entry.record.name)
         return {entry.record.name for entry in entries}
 
-    def _count_marks(self, entries: list[Entry], condemned_ns: int) -> None:
+    def _count_marks(self, entries: list[IndexEntry], condemned_ns: int) -> None:
         """Update the per-owner totals of marked bytes for entries whose mark becomes ``condemned_ns`` (0 for none)."""
         for record, _, before_ns in entries:
             self._condemned[record.owner] += (bool(condemned_ns) - bool(before_ns)) * footprint(record.size)
@@ -464,7 +466,7 @@ class BlockStore:
         self._new_segments.clear()
         self._owes_pardon = False
 
-    def _save(self, entries: Collection[Entry]) -> None:
+    def _save(self, entries: Collection[IndexEntry]) -> None:
         if entries:
             self._retry_without_ballast(lambda: self._index.save(entries, self._log.end))
             self._allocate_ballast()

@@ -2,7 +2,7 @@
 
 See docs/internals/blocks.md, and read client.py first.  From the top layer down:
 
-* ``Draft`` (draft.py) is a file with its uncommitted writes.  It reads and builds hash trees (tree.py), and stores
+* ``FileDraft`` (draft.py) is a file with its uncommitted writes.  It reads and builds hash trees (tree.py), and stores
   small writes as delta blocks (deltas.py).
 * ``EncryptedStore`` (encrypted_store.py) encrypts and decrypts blocks (encryption.py), and caches them (cache.py).
 * ``BlockClient`` (client.py) does the network I/O.  Its ``Dispatcher`` (dispatcher.py) chooses the servers for each

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from qunfs.blocks import tree
-from qunfs.blocks.encrypted_store import Batch
+from qunfs.blocks.encrypted_store import BlockBatch
 from qunfs.blocks.names import HOLE
 
 ALL: Final = 1 << 40
@@ -27,7 +27,7 @@ class _TooManyNodes(Exception):
     """The comparison needs more than ``_NODES_MAX`` nodes."""
 
 
-async def filled_by_piece(batch: Batch, old: bytes, touched: Collection[int]) -> int:
+async def filled_by_piece(batch: BlockBatch, old: bytes, touched: Collection[int]) -> int:
     """Return how many holes under the root hash ``old`` a delta block fills by writing to the blocks ``touched``."""
     if not touched:
         return 0
@@ -38,7 +38,7 @@ async def filled_by_piece(batch: Batch, old: bytes, touched: Collection[int]) ->
         return ALL
 
 
-async def filled_by_tree(batch: Batch, old: bytes, new: bytes) -> int:
+async def filled_by_tree(batch: BlockBatch, old: bytes, new: bytes) -> int:
     """Return the net data blocks gained by the root hash ``new``, into whose tree ``old``'s deltas were merged."""
     try:
         below, stack = await tree.unstacked(batch.vault, old)
@@ -49,12 +49,12 @@ async def filled_by_tree(batch: Batch, old: bytes, new: bytes) -> int:
         return ALL
 
 
-async def _holes_among(batch: Batch, root: bytes, indices: Iterable[int]) -> int:
+async def _holes_among(batch: BlockBatch, root: bytes, indices: Iterable[int]) -> int:
     return sum([await tree.name_at(batch, root, index) == HOLE for index in indices])
 
 
 class _TreeComparison:
-    def __init__(self, batch: Batch) -> None:
+    def __init__(self, batch: BlockBatch) -> None:
         self._batch, self._nodes_left = batch, _NODES_MAX
 
     async def more(self, old: _Subtree, new: _Subtree) -> int:

@@ -16,6 +16,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from qunfs.base.bounded_dict import remember
 from qunfs.blocks.names import BLOCK_BYTES
+from qunfs.compat.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
 
 log = logging.getLogger(__name__)
 
@@ -47,7 +50,7 @@ def _share_of(disk: os.statvfs_result, taken: int = 0) -> int:
     return (taken + disk.f_bavail * disk.f_frsize) // 4
 
 
-class Ring:
+class CacheRingFile:
     """A circular buffer of blocks in a temporary file.
 
     A block that is read shortly before it would be overwritten is written again at the head.
@@ -138,11 +141,11 @@ class BlockCache:
         self._memory_left = memory_bytes
         self._streamed: OrderedDict[bytes, None] = OrderedDict()
         self._streamed_max = (disk_bytes + memory_bytes) // BLOCK_BYTES
-        self._ring: Ring | None = None
+        self._ring: CacheRingFile | None = None
         if folder is not None:
             with contextlib.suppress(OSError):
                 capacity = min(disk_bytes, _share_of(os.statvfs(folder)))
-                self._ring = Ring(tempfile.TemporaryFile(dir=folder), capacity)  # noqa: SIM115 - see close()
+                self._ring = CacheRingFile(tempfile.TemporaryFile(dir=folder), capacity)  # noqa: SIM115 - see close()
 
     def __contains__(self, name: bytes) -> bool:
         return name in self._recent or (self._ring is not None and name in self._ring)

@@ -26,19 +26,19 @@ from qunfs.blocks.messages import (
 )
 from qunfs.blocks.names import NAME_BYTES, SEALED_BYTES_MAX
 from qunfs.blocks.placing import lack_of_space, preference, usable_room
-from qunfs.blocks.request_queue import SILENT_S, Job
+from qunfs.blocks.request_queue import SILENT_S, BlockJob
 from qunfs.cluster import Cluster
-from qunfs.driver.base import Driver
+from qunfs.driver.base import ClientNetworkDriver
 from qunfs.net.connection import Connection
 from qunfs.net.tls import Peer
+from qunfs.protocol.model.change_feed_pages import ChangeFeedPage
 from qunfs.protocol.model.errors import LocalError, Moved, OperationGivenUp
 from qunfs.protocol.model.evidence import Finding, Ground
-from qunfs.protocol.model.news import News
 
 __all__ = ["BlockClient", "Listed", "Usage"]
 
 
-class BlockClient(Driver[Dispatcher]):
+class BlockClient(ClientNetworkDriver[Dispatcher]):
     """A client of all block servers, which any number of tasks may use within :meth:`running`.
 
     An operation that is aborted raises OperationGivenUp.
@@ -61,14 +61,14 @@ class BlockClient(Driver[Dispatcher]):
         """Store blocks, and return once t+b+1 servers have each on disk.  Raise OSError if the servers refuse."""
         await self._run_anywhere(
             lambda n: [
-                Job(PUT, name, block, preference(name, n), draw=draw, has_priority=priority)
+                BlockJob(PUT, name, block, preference(name, n), draw=draw, has_priority=priority)
                 for name, block in blocks.items()
             ]
         )
 
     async def get(self, names: Sequence[bytes], /) -> list[memoryview]:
         """Fetch blocks and verify them against their names.  Raise OSError if one is certainly lost."""
-        return await self._run_anywhere(lambda n: [Job(GET, name, b"", preference(name, n)) for name in names])
+        return await self._run_anywhere(lambda n: [BlockJob(GET, name, b"", preference(name, n)) for name in names])
 
     def fail_fast(self) -> None:
         """Make :meth:`get` fail as soon as n-t servers deny having a block, so that a liar cannot delay it."""
@@ -124,11 +124,11 @@ class BlockClient(Driver[Dispatcher]):
 
     async def put_to(self, server: int, blocks: Mapping[bytes, bytes | memoryview]) -> None:
         """Store blocks on one server, which also repairs its damaged copies of them."""
-        await self._run([Job(PUT, name, bytes(block), [server], direct=True) for name, block in blocks.items()])
+        await self._run([BlockJob(PUT, name, bytes(block), [server], direct=True) for name, block in blocks.items()])
 
     async def get_from(self, server: int, names: Sequence[bytes]) -> list[memoryview | None]:
         """Fetch and verify one server's copies of blocks.  Return None for each that is missing or wrong."""
-        return await self._run([Job(GET, name, b"", [server], direct=True) for name in names])
+        return await self._run([BlockJob(GET, name, b"", [server], direct=True) for name in names])
 
     async def usage(self, server: int) -> Usage:
         """Return a server's disk usage and the time on its clock."""
@@ -190,9 +190,9 @@ class BlockClient(Driver[Dispatcher]):
         """Notify a server that a scrub has repaired what it lost before ``began_ns`` on its clock."""
         await self._ask(server, Verb.SCRUBBED, time_ns=began_ns)
 
-    async def news(self, server: int, cursor: bytes) -> News:
+    async def news(self, server: int, cursor: bytes) -> ChangeFeedPage:
         """Return the next page of a server's feed of changed blocks.  Only a resize may call this."""
-        news: News = await self._ask(server, Verb.NEWS, [cursor])
+        news: ChangeFeedPage = await self._ask(server, Verb.NEWS, [cursor])
         return news
 
     async def carry(self, server: int, promises: Mapping[bytes, BlockMetadata]) -> list[bool]:
@@ -217,17 +217,17 @@ class BlockClient(Driver[Dispatcher]):
 
     async def _ask(self, server: int, verb: Verb, names: Sequence[bytes] = (), time_ns: int = 0) -> Any:
         question = messages.pack_question(names, max(0, time_ns))
-        return (await self._run([Job(QUESTION, b"", question, [server], verb, direct=True)]))[0]
+        return (await self._run([BlockJob(QUESTION, b"", question, [server], verb, direct=True)]))[0]
 
     # ---- Running operations
 
-    async def _run_anywhere(self, jobs_for: Callable[[int], list[Job]]) -> list[Any]:
+    async def _run_anywhere(self, jobs_for: Callable[[int], list[BlockJob]]) -> list[Any]:
         """Run the jobs that ``jobs_for`` builds for the number of servers.  Retry if a resize ends meanwhile."""
         while True:
             with contextlib.suppress(Moved):
                 return await self._run(jobs_for(self._cluster.n))
 
-    async def _run(self, jobs: list[Job]) -> list[Any]:
+    async def _run(self, jobs: list[BlockJob]) -> list[Any]:
         if self._is_closed:
             raise OperationGivenUp
         if not jobs:

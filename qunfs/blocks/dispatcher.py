@@ -15,7 +15,7 @@ from typing import Any, Final
 from qunfs.blocks import messages, placing
 from qunfs.blocks.messages import GET, KINDS, MORE, NOTICE, PUT, QUESTION, SpaceNotice, Status, Usage, Verb
 from qunfs.blocks.names import name_of
-from qunfs.blocks.request_queue import Job, RequestQueue
+from qunfs.blocks.request_queue import BlockJob, RequestQueue
 from qunfs.protocol.client.state_machine import Completion, Output
 from qunfs.protocol.model.errors import MalformedMessage, Moved
 from qunfs.protocol.model.evidence import Evidence, Ground
@@ -37,7 +37,7 @@ _FAILURE_DELAY_S: Final = 30.0
 
 @dataclass(slots=True)
 class _Operation:
-    jobs: list[Job]
+    jobs: list[BlockJob]
     left: int
     began: float
 
@@ -75,7 +75,7 @@ class Dispatcher:
 
     # ---- Interface for the driver
 
-    def submit(self, jobs: list[Job], now: float) -> int:
+    def submit(self, jobs: list[BlockJob], now: float) -> int:
         """Begin an operation of at least one job, and return its ticket."""
         self._advance_clock(now)
         self._ticket += 1
@@ -218,7 +218,7 @@ class Dispatcher:
             for job in operation.jobs:
                 self._advance(job)
 
-    def _advance(self, job: Job, urgent: bool = False) -> None:
+    def _advance(self, job: BlockJob, urgent: bool = False) -> None:
         """Finish a job if enough servers have succeeded.  Otherwise queue it for more servers or fail it, as needed."""
         if job.over:
             return
@@ -237,7 +237,7 @@ class Dispatcher:
         elif job.refusals and not self._has_hope(job):
             self._settle(job)
 
-    def _needs_another_server(self, job: Job, lacking: int) -> bool:
+    def _needs_another_server(self, job: BlockJob, lacking: int) -> bool:
         """Return whether to send a job to one more server.
 
         At most t spare requests go to responsive servers: if all are merely slow, more would make that worse.
@@ -247,14 +247,14 @@ class Dispatcher:
         alive = [server for server in job.pending if not self._lanes[job.kind][server].is_silent()]
         return len(alive) < lacking + self._quorums.t
 
-    def _candidates(self, job: Job) -> list[int]:
+    def _candidates(self, job: BlockJob) -> list[int]:
         """Return the connected servers that have not yet been tried for a job, best first."""
         lanes, now, is_proven = self._lanes[job.kind], self._now, self.evidence.is_proven
         unasked = self._up.difference(job.pending, job.taken, job.refusals)
         servers = [server for server in job.order if server in unasked]
         return sorted(servers, key=lambda s: (is_proven(s), lanes[s].stalled, now < lanes[s].avoided_until))
 
-    def _enqueue(self, job: Job, lane: RequestQueue, urgent: bool) -> None:
+    def _enqueue(self, job: BlockJob, lane: RequestQueue, urgent: bool) -> None:
         lane.unsent[job] = None
         if job.has_priority or (urgent and next(iter(lane.unsent)).began > self._now - _OVERTAKEN_S):
             lane.unsent.move_to_end(job, last=False)
@@ -264,7 +264,7 @@ class Dispatcher:
         self._busy[lane] = None
         self.sending.add(lane.server)
 
-    def _has_hope(self, job: Job) -> bool:
+    def _has_hope(self, job: BlockJob) -> bool:
         """Return whether a pending server may still reply.  Even the last copy of a block is worth waiting for."""
         lanes = self._lanes[job.kind]
         if not self.has_patience:
@@ -273,7 +273,7 @@ class Dispatcher:
             not lanes[server].is_silent() for server in job.pending
         )
 
-    def _settle(self, job: Job) -> None:
+    def _settle(self, job: BlockJob) -> None:
         """Fail a job if enough servers have refused it.  A PUT that may use reserved space first retries with it."""
         if job.kind == GET and placing.is_gone(self._quorums, len(job.refusals)):
             self._fail(job, placing.error_of(placing.believed_denial(self._quorums, job.refusals.values())))
@@ -285,7 +285,7 @@ class Dispatcher:
                 job.refusals.clear()
                 self._advance(job)
 
-    def _settle_direct(self, job: Job) -> None:
+    def _settle_direct(self, job: BlockJob) -> None:
         """End a single-server job if the server has refused it, stayed disconnected or timed out."""
         (server,) = job.order
         if not job.pending:
@@ -298,7 +298,7 @@ class Dispatcher:
         elif is_gone or self._lanes[job.kind][server].quiet_s > _DIRECT_S:
             self._fail(job, OSError(errno.EHOSTUNREACH, f"block server {server} does not answer: see its log"))
 
-    def _end(self, job: Job) -> None:
+    def _end(self, job: BlockJob) -> None:
         self._drop(job)
         operation = self._operations.get(job.ticket)
         if operation is not None:
@@ -307,12 +307,12 @@ class Dispatcher:
                 del self._operations[job.ticket]
                 self._completions.append(Completion(job.ticket, [one.result for one in operation.jobs], None))
 
-    def _fail(self, job: Job, error: OSError) -> None:
+    def _fail(self, job: BlockJob, error: OSError) -> None:
         if job.ticket:
             self.cancel(job.ticket, self._now)
             self._completions.append(Completion(job.ticket, error, None))
 
-    def _drop(self, job: Job) -> None:
+    def _drop(self, job: BlockJob) -> None:
         job.over = True
         if job.kind == PUT:
             job.body = b""  # Free the block, because a silent server's queue keeps the job alive.
@@ -323,7 +323,7 @@ class Dispatcher:
         lane = self._lanes[QUESTION][server]
         if not lane.sent and not lane.unsent:
             question = messages.pack_question(time_ns=messages.WATCH)
-            self._advance(Job(QUESTION, b"", question, [server], Verb.USAGE, direct=True))
+            self._advance(BlockJob(QUESTION, b"", question, [server], Verb.USAGE, direct=True))
 
     # ---- Servers
 
@@ -337,7 +337,7 @@ class Dispatcher:
     def _count_space(self) -> None:
         self.space = placing.space_left(self._quorums, list(self.left.values()))
 
-    def _checked_untrusted(self, server: int, job: Job, status: int, body: memoryview) -> tuple[int, Any]:
+    def _checked_untrusted(self, server: int, job: BlockJob, status: int, body: memoryview) -> tuple[int, Any]:
         """Verify a reply, and return its status and result.  A wrong block is noted as a lie and counts as missing."""
         if status != Status.OK or job.kind == PUT:
             return status, None
@@ -351,7 +351,7 @@ class Dispatcher:
         self.evidence.note(server, Ground.WRONG_BLOCK, self.wall_ns)
         return Status.MISSING, None
 
-    def _note_success(self, job: Job) -> None:
+    def _note_success(self, job: BlockJob) -> None:
         """Count a finished job, and penalise the preferred servers that refused it although others succeeded."""
         if job.direct:
             return

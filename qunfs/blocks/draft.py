@@ -11,24 +11,27 @@ from typing import Final, NamedTuple
 import trio
 
 from qunfs.blocks import block_counts, deltas, holes, tree
-from qunfs.blocks.encrypted_store import Batch, EncryptedStore, without_zeros
+from qunfs.blocks.encrypted_store import BlockBatch, EncryptedStore, without_zeros
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.patch import Patch, layered, ranges, runs_of, write
+from qunfs.compat.old_names import attributes_of
 from qunfs.objects.state import blocks_in
+
+__getattr__ = attributes_of(__name__)
 
 _PREFETCH_BLOCKS: Final = 32
 _RANGE_BYTES: Final = 128
 """Memory overhead of a written range, in addition to its data."""
 
 
-class Version(NamedTuple):
+class ContentsVersion(NamedTuple):
     """A stored version of a file's contents: its root hash and size."""
 
     root: bytes = b""
     size: int = 0
 
 
-class Draft:
+class FileDraft:
     """A base version of a file with uncommitted writes on top.
 
     Reads may run concurrently with any method.  Do not write between :meth:`store` and :meth:`begin_at`.
@@ -38,9 +41,9 @@ class Draft:
         self._vault = vault
         self.more_holes = 0
         """Number of all-zero blocks in the version last built by :meth:`seal`, minus the number in its base version."""
-        self.begin_at(Version())
+        self.begin_at(ContentsVersion())
 
-    def begin_at(self, base: Version) -> None:
+    def begin_at(self, base: ContentsVersion) -> None:
         """Discard all writes and start again from ``base``."""
         self.base = base
         self._patches: dict[int, Patch] = {}
@@ -101,7 +104,7 @@ class Draft:
         """Return a list of writes that reproduces this draft."""
         return [*runs_of(self._patches), (self.end, b"")] if self.end else []
 
-    def rebase(self, base: Version) -> None:
+    def rebase(self, base: ContentsVersion) -> None:
         """Apply the same writes to another base version, moving appends to its end."""
         moves, self.base = self.has_appends and base.size != self.base.size, base
         if not moves:
@@ -117,7 +120,7 @@ class Draft:
                 for data in parts:
                     self._put(offset, data)
 
-    def go_back(self, earlier: "Draft") -> None:
+    def go_back(self, earlier: "FileDraft") -> None:
         """Return to the base version of the draft ``earlier``, and replay that draft's writes followed by this one's.
 
         Use this when the current base version, which was built from ``earlier``, has become invalid.  ``earlier`` must
@@ -137,7 +140,7 @@ class Draft:
         wanted = ranges(offset, min(offset + count, self.size))
         return b"".join([await self._range(base, patches.get(index), index, *within) for index, *within in wanted])
 
-    async def _range(self, base: Version, patch: Patch | None, index: int, start: int, end: int) -> bytes:
+    async def _range(self, base: ContentsVersion, patch: Patch | None, index: int, start: int, end: int) -> bytes:
         if patch is None:
             return (await tree.read(self._vault, base.root, index, start, end)).ljust(end - start, b"\0")
         old = b""
@@ -175,7 +178,7 @@ class Draft:
 
     async def store(
         self, size: int | None = None, *, cached: bool = True, whole: dict[int, bytes] | None = None
-    ) -> Version:
+    ) -> ContentsVersion:
         """Store the draft on the block servers, truncated or extended to ``size``, and return the new version.
 
         ``whole`` collects the names of completely overwritten blocks, by index.  They do not depend on the base, so a
@@ -194,14 +197,14 @@ class Draft:
 
     async def seal(
         self, size: int | None = None, cached: bool = True, leaves: dict[int, bytes] | None = None
-    ) -> tuple[Version, Batch]:
+    ) -> tuple[ContentsVersion, BlockBatch]:
         """Build the new version without sending it.  Return it with the encrypted blocks that must be stored."""
-        base, written, batch = self.base, self._patches, Batch(self._vault)
+        base, written, batch = self.base, self._patches, BlockBatch(self._vault)
         size = self.size if size is None else size
         is_cut = size < self.size
         if not size:
             self.more_holes = 0
-            return Version(), batch
+            return ContentsVersion(), batch
         root = None if is_cut else await self._stack_on_root(batch, base, written, size)
         if root is None:
             root = await self._merged(batch, base, written, size, is_cut, {} if leaves is None else leaves, cached)
@@ -209,10 +212,10 @@ class Draft:
         else:
             filled = await block_counts.filled_by_piece(batch, base.root, written)
         self.more_holes = blocks_in(size) - blocks_in(base.size) - filled
-        return Version(root, size), batch
+        return ContentsVersion(root, size), batch
 
     async def _stack_on_root(
-        self, batch: Batch, base: Version, written: Mapping[int, Patch], size: int
+        self, batch: BlockBatch, base: ContentsVersion, written: Mapping[int, Patch], size: int
     ) -> bytes | None:
         """Return a root hash that adds the writes as one more delta block, or None if the tree must be rewritten."""
         if not written:
@@ -227,8 +230,8 @@ class Draft:
 
     async def _merged(
         self,
-        batch: Batch,
-        base: Version,
+        batch: BlockBatch,
+        base: ContentsVersion,
         written: Mapping[int, Patch],
         size: int,
         is_cut: bool,
@@ -240,7 +243,7 @@ class Draft:
         The tree entries of the changed blocks are added to ``leaves``, by block index.
         """
         root, stack = await tree.unstacked(self._vault, base.root)
-        patches, below = layered(stack.patches, written), Version(root, base.size)
+        patches, below = layered(stack.patches, written), ContentsVersion(root, base.size)
         edge = size // BLOCK_BYTES if is_cut else None
         changed = [index for index in sorted(patches) if index * BLOCK_BYTES < size and index not in leaves]
         for done, index in enumerate(changed):
@@ -255,7 +258,14 @@ class Draft:
         return await tree.replaced(batch, root, leaves)
 
     async def _leaf(
-        self, batch: Batch, base: Version, index: int, patch: Patch, length: int, is_cut: bool, cached: bool
+        self,
+        batch: BlockBatch,
+        base: ContentsVersion,
+        index: int,
+        patch: Patch,
+        length: int,
+        is_cut: bool,
+        cached: bool,
     ) -> bytes:
         """Return the new tree entry for a changed block: one more delta block over it, or else the rewritten block."""
         block, leaf = without_zeros(await self._range(base, patch, index, 0, length)), None
@@ -263,7 +273,7 @@ class Draft:
             leaf = await _with_piece(batch, await tree.name_at(self._vault, base.root, index), {0: patch}, len(block))
         return leaf or batch.add(block, cached=cached)
 
-    async def _fetch_below(self, base: Version, patches: Mapping[int, Patch], indices: list[int]) -> list[int]:
+    async def _fetch_below(self, base: ContentsVersion, patches: Mapping[int, Patch], indices: list[int]) -> list[int]:
         """Return the indices of the blocks that are only partly overwritten.  Prefetch them if there are several."""
         partly = [index for index in indices if _shows_through(base, patches[index], index, 0, BLOCK_BYTES)]
         if len(partly) > 1:
@@ -271,7 +281,7 @@ class Draft:
         return partly
 
 
-async def _with_piece(batch: Batch, root: bytes, patches: Mapping[int, Patch], size: int) -> bytes | None:
+async def _with_piece(batch: BlockBatch, root: bytes, patches: Mapping[int, Patch], size: int) -> bytes | None:
     """Return a root or leaf with ``patches`` added as a delta block, or None if the data must be rewritten instead."""
     if not deltas.is_small(patches, size):
         return None
@@ -280,7 +290,7 @@ async def _with_piece(batch: Batch, root: bytes, patches: Mapping[int, Patch], s
     return None if top is None else tree.stacked(root, batch.add(top))
 
 
-def _shows_through(base: Version, patch: Patch, index: int, start: int, end: int) -> bool:
+def _shows_through(base: ContentsVersion, patch: Patch, index: int, start: int, end: int) -> bool:
     """Return whether a range of a block includes bytes of the base version that ``patch`` does not overwrite."""
     end = min(end, base.size - index * BLOCK_BYTES)
     return start < end and not patch.covers(start, end)

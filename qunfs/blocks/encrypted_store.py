@@ -23,7 +23,7 @@ _STACKS_MAX: Final = 32
 _ZEROS: Final = bytes(4096)
 
 
-class Servers(Protocol):
+class BlockStorage(Protocol):
     """Storage for encrypted blocks.  Both methods wait while too few servers reply, and raise OSError on failure."""
 
     async def put(self, blocks: Mapping[bytes, bytes], /) -> None:
@@ -51,10 +51,10 @@ class EncryptedStore:
 
     def __init__(
         self,
-        servers: Servers,
+        servers: BlockStorage,
         seal: ContentsCipher,
         cache: BlockCache | None = None,
-        for_shortening: Servers | None = None,
+        for_shortening: BlockStorage | None = None,
         unstored: Callable[[bytes], bytes | None] | None = None,
     ) -> None:
         """Wrap ``servers``.  ``for_shortening`` stores the blocks of truncations, which may use more reserved space."""
@@ -125,7 +125,7 @@ class EncryptedStore:
             done.set()
 
 
-class Batch:
+class BlockBatch:
     """A set of new blocks that are sent to the servers together.
 
     Even blocks that were stored before are sent, because only a new PUT protects them from garbage collection.

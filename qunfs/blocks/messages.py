@@ -15,9 +15,9 @@ from typing import Any, Final, NamedTuple
 
 from qunfs.blocks.names import NAME_BYTES, SEALED_BYTES_MAX
 from qunfs.net.limits import NetworkLimits
+from qunfs.protocol.model.change_feed_pages import CURSOR_BYTES, ChangeFeedPage, news_untrusted
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.news import CURSOR_BYTES, News, news_untrusted
 
 PUT, GET, QUESTION = KINDS = range(3)
 NOTICE: Final = 3
@@ -237,12 +237,14 @@ def pack_condition(condition: StoreHealth) -> bytes:
     return _CONDITION.pack(*condition)
 
 
-def pack_news(news: News) -> bytes:
+def pack_news(news: ChangeFeedPage) -> bytes:
     """Encode the reply to NEWS, in which each row is a block's name followed by its :class:`BlockMetadata`."""
     return news.cursor + bytes((news.more,)) + news.rows
 
 
-def parse_answer_untrusted(verb: int, question: bytes, body: memoryview) -> Usage | StoreHealth | News | list[Any]:
+def parse_answer_untrusted(
+    verb: int, question: bytes, body: memoryview
+) -> Usage | StoreHealth | ChangeFeedPage | list[Any]:
     """Parse the reply to a query, for most verbs into one boolean per name.  Raise MalformedMessage if invalid."""
     names = question[_TIME.size :]
     if verb == Verb.USAGE:

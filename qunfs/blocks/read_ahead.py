@@ -9,7 +9,7 @@ from typing import Final
 import trio
 
 from qunfs.base.bounded_dict import remember
-from qunfs.blocks.draft import Draft
+from qunfs.blocks.draft import FileDraft
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.protocol.model.errors import QunfsError
 
@@ -44,7 +44,7 @@ class ReadAhead:
         self._runs: OrderedDict[int, _SequentialRun] = OrderedDict()
         self._recent_readers: deque[int] = deque(maxlen=_RECENT_READS)
 
-    def reading(self, obj: int, draft: Draft, offset: int, size: int) -> None:
+    def reading(self, obj: int, draft: FileDraft, offset: int, size: int) -> None:
         """Record that a read is about to start.  If it is sequential, prefetch ahead of it and release old blocks."""
         if draft.base.size <= BLOCK_BYTES:
             return

@@ -17,7 +17,7 @@ _AVOIDED_MAX_S: Final = 120.0
 
 
 @dataclass(eq=False, slots=True)
-class Job:
+class BlockJob:
     """One PUT, GET or query, with its progress across the servers."""
 
     kind: int
@@ -55,8 +55,8 @@ class RequestQueue:
     def __init__(self, server: int, kind: int) -> None:
         self.server: Final = server
         self.kind: Final = kind
-        self.unsent: OrderedDict[Job, None] = OrderedDict()
-        self.sent: deque[Job] = deque()
+        self.unsent: OrderedDict[BlockJob, None] = OrderedDict()
+        self.sent: deque[BlockJob] = deque()
         self.quiet_s = 0.0
         """Seconds for which requests have been waiting without any reply."""
         self.pace_s = 0.0
@@ -71,11 +71,11 @@ class RequestQueue:
         """Return whether a request is queued and the window is not full."""
         return bool(self.unsent) and len(self.sent) < WINDOW[self.kind]
 
-    def jobs(self) -> list[Job]:
+    def jobs(self) -> list[BlockJob]:
         """Return the unfinished jobs, both sent and unsent."""
         return [job for job in (*self.sent, *self.unsent) if not job.over]
 
-    def answered(self, allowed_s: float) -> Job:
+    def answered(self, allowed_s: float) -> BlockJob:
         """Record a reply's timing, and pop the job that it answers.  A wait beyond ``allowed_s`` counts as lag."""
         self._behind_s = 0.0 if self.stalled else max(0.0, self._behind_s + self.quiet_s - allowed_s)
         self.pace_s += (self.quiet_s - self.pace_s) / 16

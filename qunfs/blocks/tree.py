@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from qunfs.blocks import deltas
-from qunfs.blocks.encrypted_store import Batch, EncryptedStore
+from qunfs.blocks.encrypted_store import BlockBatch, EncryptedStore
 from qunfs.blocks.encryption import Damaged
 from qunfs.blocks.names import BLOCK_BYTES, HOLE, NAME_BYTES
 
@@ -109,7 +109,7 @@ async def read(vault: EncryptedStore, root: bytes, index: int, start: int, end: 
     return old if patch is None else patch.over(old, start, end, start)
 
 
-async def name_at(blocks: EncryptedStore | Batch, root: bytes, index: int) -> bytes:
+async def name_at(blocks: EncryptedStore | BlockBatch, root: bytes, index: int) -> bytes:
     """Return the tree's entry for block ``index``.  The root must not name a delta block, here or further below."""
     depth, name = split(root)
     if index >> _BITS * depth:
@@ -119,7 +119,7 @@ async def name_at(blocks: EncryptedStore | Batch, root: bytes, index: int) -> by
     return name
 
 
-async def replaced(batch: Batch, root: bytes, names: Mapping[int, bytes]) -> bytes:
+async def replaced(batch: BlockBatch, root: bytes, names: Mapping[int, bytes]) -> bytes:
     """Return the root of a copy of the tree in which the blocks at the indices in ``names`` are replaced."""
     if not names:
         return root
@@ -129,7 +129,7 @@ async def replaced(batch: Batch, root: bytes, names: Mapping[int, bytes]) -> byt
     return _join(depth, await _replaced(batch, depth, top, names))
 
 
-async def _replaced(batch: Batch, depth: int, top: bytes, names: Mapping[int, bytes]) -> bytes:
+async def _replaced(batch: BlockBatch, depth: int, top: bytes, names: Mapping[int, bytes]) -> bytes:
     if depth == 0:
         return names[0]
     below: defaultdict[int, dict[int, bytes]] = defaultdict(dict)
@@ -142,13 +142,13 @@ async def _replaced(batch: Batch, depth: int, top: bytes, names: Mapping[int, by
     return batch.add(_node(node))
 
 
-async def truncated(batch: Batch, root: bytes, size: int) -> bytes:
+async def truncated(batch: BlockBatch, root: bytes, size: int) -> bytes:
     """Return the root of a copy of the tree that is truncated to ``size`` bytes."""
     depth, top = split(root)
     return _join(depth, await _truncated(batch, depth, top, size))
 
 
-async def _truncated(batch: Batch, depth: int, top: bytes, size: int) -> bytes:
+async def _truncated(batch: BlockBatch, depth: int, top: bytes, size: int) -> bytes:
     if size == 0:
         return HOLE
     if top == HOLE or size >= BLOCK_BYTES << _BITS * depth:

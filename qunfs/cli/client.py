@@ -130,8 +130,8 @@ def add(
 
     Exit codes: 0 added, 1 not added, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
-    from qunfs.admin.members import require_newest
-    from qunfs.cluster import changing
+    from qunfs.admin.membership_changes import require_newest
+    from qunfs.cluster import config_updates
 
     directory, name = directory_and(first, second)
     allowed = {"rights": rights.value, "squash": squash.value}
@@ -141,7 +141,7 @@ def add(
         if text is not None
     }
     require_newest(directory)
-    cluster = changing.add_client(directory, name, **allowed, **ranges)
+    cluster = config_updates.add_client(directory, name, **allowed, **ranges)
     _apply_change(cluster, f"client {name} is added")
     where = shlex.quote(str(directory))
     say(f"next: qunfs mount {where} M --client {name}; for another machine: qunfs bundle {where} --client {name}")
@@ -160,13 +160,13 @@ def remove(first: First, second: Second = None) -> None:
 
     Exit codes: 0 removed, 1 not removed, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
-    from qunfs.admin.members import require_newest
-    from qunfs.cluster import changing
+    from qunfs.admin.membership_changes import require_newest
+    from qunfs.cluster import config_updates
     from qunfs.host import mounts
 
     directory, name = directory_and(first, second)
     require_newest(directory)
-    cluster = changing.remove_client(directory, name)
+    cluster = config_updates.remove_client(directory, name)
     _apply_change(cluster, f"client {name} is removed")
     for record in mounts.records(cluster):
         if record.client == name:
@@ -189,12 +189,12 @@ def rotate(first: First, second: Second = None) -> None:
 
     Exit codes: 0 done, 1 not done, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
-    from qunfs.admin.members import require_newest
-    from qunfs.cluster import changing
+    from qunfs.admin.membership_changes import require_newest
+    from qunfs.cluster import config_updates
 
     directory, name = directory_and(first, second)
     require_newest(directory)
-    cluster = changing.rotate_client(directory, name)
+    cluster = config_updates.rotate_client(directory, name)
     await_clients(cluster)  # Let clients load the new keys first, or the replicas would refuse them.
     _apply_change(cluster, f"client {name} has new keys", RECONNECT_SECONDS)
 
@@ -218,13 +218,13 @@ def quota(
 
     Exit codes: 0 set, 1 not set, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
-    from qunfs.admin.members import require_newest
-    from qunfs.cluster import changing
+    from qunfs.admin.membership_changes import require_newest
+    from qunfs.cluster import config_updates
 
     directory, name = directory_and(first, second)
     limit = None if size.strip().lower() == "none" else _parse_quota(size)
     require_newest(directory)
-    cluster = changing.set_quota(directory, name, limit)
+    cluster = config_updates.set_quota(directory, name, limit)
     _apply_change(cluster, f"client {name} may store {'any amount' if limit is None else f'{limit:,} bytes'}")
 
 

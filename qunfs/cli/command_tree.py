@@ -11,7 +11,7 @@ from qunfs.cli.program import program
 
 
 @dataclass(frozen=True)
-class Parameter:
+class ParameterHelp:
     """The help of one command-line option or argument."""
 
     names: list[str]
@@ -26,16 +26,16 @@ class Parameter:
 
 
 @dataclass(frozen=True)
-class Command:
+class CommandHelp:
     """The help of one command or command group."""
 
     path: str
     """The full command name, such as ``qunfs client add``."""
     usage: str
     text: str
-    arguments: list[Parameter]
-    options: list[Parameter]
-    commands: list["Command"]
+    arguments: list[ParameterHelp]
+    options: list[ParameterHelp]
+    commands: list["CommandHelp"]
 
     @property
     def name(self) -> str:
@@ -50,23 +50,23 @@ class Command:
         """The values of all positional arguments that have a fixed set of choices."""
         return [choice for argument in self.arguments for choice in argument.choices]
 
-    def walk(self) -> Iterator["Command"]:
+    def walk(self) -> Iterator["CommandHelp"]:
         """Yield this command and, recursively, all its subcommands."""
         yield self
         for command in self.commands:
             yield from command.walk()
 
 
-def outline(app: typer.Typer | None = None, name: str = "qunfs") -> Command:
+def outline(app: typer.Typer | None = None, name: str = "qunfs") -> CommandHelp:
     """Return the tree of visible commands of ``app``, which defaults to the ``qunfs`` program."""
     return _command(typer.main.get_command(app or program([])), [name], None)
 
 
-def _command(command: Any, words: list[str], parent: Any) -> Command:
+def _command(command: Any, words: list[str], parent: Any) -> CommandHelp:
     context = command.context_class(command, parent, words[-1], **command.context_settings)
     shown = [each for each in command.get_params(context) if each.get_help_record(context)]
     below = getattr(command, "commands", {})
-    return Command(
+    return CommandHelp(
         path=" ".join(words),
         usage=" ".join(command.collect_usage_pieces(context)),
         text=inspect.cleandoc(command.help or "").partition("\f")[0],
@@ -76,9 +76,9 @@ def _command(command: Any, words: list[str], parent: Any) -> Command:
     )
 
 
-def _parameter(parameter: Any, context: Any) -> Parameter:
+def _parameter(parameter: Any, context: Any) -> ParameterHelp:
     heading, text = parameter.get_help_record(context)
-    return Parameter(
+    return ParameterHelp(
         names=sorted([*parameter.opts, *parameter.secondary_opts]),
         heading=heading,
         text=text,

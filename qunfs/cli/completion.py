@@ -11,7 +11,7 @@ from typing import Annotated, Final
 
 import typer
 
-from qunfs.cli.command_tree import Command, outline
+from qunfs.cli.command_tree import CommandHelp, outline
 
 
 class Shell(StrEnum):
@@ -37,7 +37,7 @@ def completion(shell: Annotated[Shell, typer.Argument(metavar="SHELL", help="The
     print({Shell.BASH: _bash, Shell.ZSH: _zsh, Shell.FISH: _fish}[shell](outline()), end="")
 
 
-def files(top: Command) -> dict[str, str]:
+def files(top: CommandHelp) -> dict[str, str]:
     """Return the completion scripts, keyed by installation path relative to a ``share`` directory."""
     return {
         "bash-completion/completions/qunfs": _bash(top),
@@ -62,14 +62,14 @@ complete -o default -F _qunfs qunfs
 """
 
 
-def _bash(top: Command) -> str:
+def _bash(top: CommandHelp) -> str:
     cases = [
         f"{pattern}) words={quote(' '.join(words))} ;;" for each in top.walk() for pattern, words in _bash_cases(each)
     ]
     return _BASH % ("|".join(quote(each.path) for each in top.walk()), "\n        ".join(cases))
 
 
-def _bash_cases(command: Command) -> Iterator[tuple[str, list[str]]]:
+def _bash_cases(command: CommandHelp) -> Iterator[tuple[str, list[str]]]:
     """Yield bash ``case`` patterns, each with its completions.  With an empty list, bash completes file names."""
     path = quote(command.path)
     for option in command.options:
@@ -97,12 +97,12 @@ if [[ $zsh_eval_context[-1] == loadautofunc ]]; then _qunfs "$@"; else compdef _
 """
 
 
-def _zsh(top: Command) -> str:
+def _zsh(top: CommandHelp) -> str:
     cases = [f"{quote(each.path)}) _arguments -S : {' '.join(map(quote, _zsh_specs(each)))} ;;" for each in top.walk()]
     return _ZSH % ("|".join(quote(each.path) for each in top.walk()), "\n        ".join(cases))
 
 
-def _zsh_specs(command: Command) -> Iterator[str]:
+def _zsh_specs(command: CommandHelp) -> Iterator[str]:
     for option in command.options:
         text = re.sub(r"[][\\:]", r"\\\g<0>", option.summary)
         for name in option.names:
@@ -133,14 +133,14 @@ end
 """
 
 
-def _fish(top: Command) -> str:
+def _fish(top: CommandHelp) -> str:
     lines = [
         f"complete -c qunfs -n '__qunfs_at {each.path}' {rule}" for each in top.walk() for rule in _fish_rules(each)
     ]
     return _FISH % (" ".join(_fish_quoted(each.path) for each in top.walk()), "\n".join(lines))
 
 
-def _fish_rules(command: Command) -> Iterator[str]:
+def _fish_rules(command: CommandHelp) -> Iterator[str]:
     for each in command.commands:
         yield f"-f -a {each.name} -d {_fish_quoted(each.summary)}"
     if command.choices:

@@ -43,10 +43,10 @@ def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:
 
     Raise LocalError if one of them fails to reload it.
     """
-    from qunfs.admin import members
+    from qunfs.admin import membership_changes
 
     with ProgressLine() as status:
-        running = members.reload_replicas(loaded, pause_s, status.show_on_terminal)
+        running = membership_changes.reload_replicas(loaded, pause_s, status.show_on_terminal)
     if running:
         use = "uses" if len(running) == 1 else "use"
         say(f"{named('replica', sorted(running))} of this machine {use} version {loaded.version} of cluster.toml")
@@ -58,9 +58,9 @@ def await_clients(loaded: "Cluster", server: int | None = None, *, seconds_min: 
 
     Print the mounts that do not do so in time.
     """
-    from qunfs.admin import members
+    from qunfs.admin import membership_changes
 
-    for record in members.await_mounts(loaded, server, seconds_min):
+    for record in membership_changes.await_mounts(loaded, server, seconds_min):
         is_older = record.file_version < loaded.version
         what = "uses an older cluster.toml" if is_older else f"has not reached server {server}"
         say(f"{record.mountpoint} {what}; its log says why: {record.log}")

@@ -21,7 +21,7 @@ LIE: Final = "wrong-answers"
 
 
 @dataclass(frozen=True, slots=True)
-class Event:
+class FaultEvent:
     """A fault or a recovery, which happened ``seconds`` after PostMark started."""
 
     seconds: float
@@ -35,7 +35,7 @@ class FaultInjector:
     At most ``b`` replicas are faulty at a time: the lying starts only after the crashed replicas are back.
     """
 
-    def __init__(self, system: System, on_event: Callable[[Event], None]) -> None:
+    def __init__(self, system: System, on_event: Callable[[FaultEvent], None]) -> None:
         b = system.cluster.b
         self._system, self._on_event = system, on_event
         self._steps = self._play() if b else iter(())
@@ -107,7 +107,7 @@ class FaultInjector:
             self.roles[server] = role
 
     def _emit_event(self, text: str) -> None:
-        self._on_event(Event(time.monotonic() - self._start, text))
+        self._on_event(FaultEvent(time.monotonic() - self._start, text))
 
 
 def _name(servers: list[int]) -> str:

@@ -13,7 +13,7 @@ from rich.text import Text
 
 from qunfs.bench.workloads.postmark.postmark import Phase, Result
 from qunfs.bench.workloads.postmark.postmark import Progress as PostmarkProgress
-from qunfs.cli.demo_faults import Event
+from qunfs.cli.demo_faults import FaultEvent
 from qunfs.cli.replica_view import FIGURES, figures
 from qunfs.compat.old_names import attributes_of
 
@@ -66,7 +66,7 @@ class DemoDisplay:
         """Print the current setup or teardown step."""
         self._console.print(f"{text} ...")
 
-    def event(self, event: Event) -> None:
+    def event(self, event: FaultEvent) -> None:
         """Show a fault or a recovery."""
         line = Text(f"  {_clock(event.seconds)}  {event.text}", style="bold")
         self._events.append(line)

@@ -10,12 +10,15 @@ import typer
 from qunfs import __version__
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import say
+from qunfs.compat.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
 
 IMAGE: Final = f"qunfs:{__version__.replace('+', '-')}"
 """The default container image.  An image tag may not contain a plus sign."""
 
 
-class Kind(StrEnum):
+class DeployTarget(StrEnum):
     """The system for which ``qunfs deploy`` generates files."""
 
     SYSTEMD = "systemd"
@@ -26,7 +29,7 @@ class Kind(StrEnum):
 
 
 def deploy(
-    kind: Annotated[Kind, typer.Argument(metavar="KIND", help=f"One of {', '.join(Kind)}.")],
+    kind: Annotated[DeployTarget, typer.Argument(metavar="KIND", help=f"One of {', '.join(DeployTarget)}.")],
     directory: ClusterDirectory,
     output: Annotated[Path, typer.Option("--output", "-o", metavar="FOLDER", help="Directory to write to.")] = Path(),
     client: ClientName = None,
@@ -58,24 +61,24 @@ def deploy(
     from qunfs.deploy import containers, host_files, prometheus, templates
     from qunfs.host import systemd_units
 
-    if name is not None and kind is not Kind.SYSTEMD:
+    if name is not None and kind is not DeployTarget.SYSTEMD:
         raise typer.BadParameter("--name goes only with systemd")
     if name is not None and not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_-]{0,63}", name):
         raise typer.BadParameter("--name takes 1 to 64 letters, digits, '_' or '-', with a letter or digit first")
     cluster = load(directory)
     match kind:
-        case Kind.SYSTEMD:
+        case DeployTarget.SYSTEMD:
             made = host_files.systemd(cluster, client, host_files.unit_prefix(cluster, name, output, force, say))
-        case Kind.COMPOSE:
+        case DeployTarget.COMPOSE:
             made = containers.compose(cluster, image, client)
-        case Kind.KUBERNETES:
+        case DeployTarget.KUBERNETES:
             made = containers.kubernetes(cluster, image, client)
-        case Kind.MONITORING:
+        case DeployTarget.MONITORING:
             made = prometheus.monitoring(cluster)
-        case Kind.LOGROTATE:
+        case DeployTarget.LOGROTATE:
             made = host_files.logrotate(cluster)
     templates.write(made.files, output, force)
-    if kind is Kind.SYSTEMD and output.resolve() == systemd_units.FOLDER:
+    if kind is DeployTarget.SYSTEMD and output.resolve() == systemd_units.FOLDER:
         systemd_units.refresh_drop_ins(cluster)
     say(f"{output}: {', '.join(made.files)}\nnext:")
     for step in made.steps:

@@ -61,7 +61,7 @@ def dump(
     from qunfs.cli import snapshot_operations
     from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
-    from qunfs.protocol.client.passes import View
+    from qunfs.protocol.client.lease_exemptions import View
 
     with working(EXIT_FAILED) as on_progress:
         cluster = load(directory)

@@ -30,15 +30,15 @@ def enable(
 
     Exit codes: 0 enabled, 1 not enabled, or a server did not apply it (one line says why), 2 wrong usage.
     """
-    from qunfs.admin.members import require_newest
+    from qunfs.admin.membership_changes import require_newest
     from qunfs.admin.servers import start_upkeep
     from qunfs.block_server.supervisor import require_running
     from qunfs.cli.config_changes import take_over, tell_others
-    from qunfs.cluster import changing
+    from qunfs.cluster import config_updates
     from qunfs.host import mounts
 
     require_newest(directory)
-    cluster = changing.enable_contents(directory, key)
+    cluster = config_updates.enable_contents(directory, key)
     where = shlex.quote(str(directory))
     tell_of_contents(cluster)
     running = take_over(cluster)

@@ -6,7 +6,7 @@ from qunfs.cluster import file as cluster_file
 from qunfs.dump import lines as dump
 from qunfs.net import handshake
 from qunfs.nfsd.locks import monitor_list
-from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
+from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 from qunfs.protocol.store import migration, versions
 from qunfs.registers import table as registers
 from qunfs.server import journal as replica_log

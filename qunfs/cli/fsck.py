@@ -92,7 +92,7 @@ def _run(
     """
     from qunfs.admin.session import run_as
     from qunfs.fsck.check import Check
-    from qunfs.protocol.client.passes import View
+    from qunfs.protocol.client.lease_exemptions import View
     from qunfs.vfs.store_ownership import open_folder
 
     async def check(core: "QuClient", service: "MetadataService") -> "Report":

@@ -5,7 +5,7 @@ from typing import Final
 
 import qunfs
 from qunfs.cli import mount_helper, umount_helper
-from qunfs.cli.command_tree import Command, outline
+from qunfs.cli.command_tree import CommandHelp, outline
 
 _SECTIONS: Final = {"Example:": "EXAMPLES", "Exit codes:": "EXIT STATUS"}
 """Map from the opening words of a help paragraph to the man page section that it goes into."""
@@ -15,7 +15,7 @@ _ESCAPES: Final = {"\\": r"\e", "-": r"\-", "'": r"\(aq", "`": r"\(ga", "~": r"\
 """The roff escapes for characters that would be read as markup, or rendered as look-alikes that a shell rejects."""
 
 
-def files(top: Command) -> dict[str, str]:
+def files(top: CommandHelp) -> dict[str, str]:
     """Return the man pages, keyed by installation path relative to a ``share`` directory."""
     pages = {f"man/man1/{_title(each.path)}.1": _page(each, 1, each.path.rpartition(" ")[0]) for each in top.walk()}
     helper = _page(outline(mount_helper.app, mount_helper.NAME), 8, "qunfs mount")
@@ -23,7 +23,7 @@ def files(top: Command) -> dict[str, str]:
     return pages | {"man/man8/mount.qunfs.8": helper, "man/man8/mount.fuse.qunfs.8": helper}
 
 
-def _page(command: Command, number: int, parent: str) -> str:
+def _page(command: CommandHelp, number: int, parent: str) -> str:
     title = _title(command.path)
     sections = {
         "NAME": [_escaped(f"{title} - {command.summary}")],

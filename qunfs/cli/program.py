@@ -30,7 +30,7 @@ COMMANDS: Final = tuple(name for names in _TASKS.values() for name in names)
 """All top-level commands.  Each is a module here that defines a function of the same name, unless it is in GROUPS."""
 
 
-class _Group(TyperGroup):
+class _HelpByTaskGroup(TyperGroup):
     """A command group whose help wraps long summaries, and lists the top-level commands by task."""
 
     def format_commands(self, ctx: "Context", formatter: "HelpFormatter") -> None:
@@ -81,7 +81,7 @@ def program(words: Sequence[str]) -> typer.Typer:
     """
     app = typer.Typer(
         name="qunfs",
-        cls=_Group,
+        cls=_HelpByTaskGroup,
         no_args_is_help=True,
         add_completion=False,
         rich_markup_mode=None,
@@ -92,7 +92,7 @@ def program(words: Sequence[str]) -> typer.Typer:
     for name in words[:1] if words[:1] and words[0] in COMMANDS else COMMANDS:
         module = import_module(f"qunfs.cli.{name}")
         if name in GROUPS:
-            app.add_typer(module.app, name=name, cls=_Group)
+            app.add_typer(module.app, name=name, cls=_HelpByTaskGroup)
         else:
             app.command(no_args_is_help=False)(getattr(module, name))
     return app

@@ -34,13 +34,13 @@ def reload(
     Exit codes: 0 all running replicas reloaded, 1 one did not (one line says why) or none runs, 2 wrong usage.
     """
     from qunfs.cli.config_changes import take_over
-    from qunfs.cluster import FILE_NAME, changing, comparing, fork_check, load
+    from qunfs.cluster import FILE_NAME, config_diff, config_updates, fork_check, load
 
     cluster = load(directory)
     before = list(fork_check.others(cluster).values())
     is_overruled = force and not _is_accepted(cluster)
-    cluster = changing.overrule(directory) if is_overruled else fork_check.checked(cluster)
-    for version, changes in dict.fromkeys((old.version, tuple(comparing.changes(old, cluster))) for old in before):
+    cluster = config_updates.overrule(directory) if is_overruled else fork_check.checked(cluster)
+    for version, changes in dict.fromkeys((old.version, tuple(config_diff.changes(old, cluster))) for old in before):
         if changes:
             say("\n  ".join((f"against version {version}, this file", *changes)))
     for warning in cluster.times.warnings():

@@ -143,10 +143,10 @@ def _require_same(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addres
 
 def _report_no_resize(cluster: "Cluster") -> None:
     """Report that no resize is needed, and remove the temporary keys of one that was killed just before it exited."""
-    from qunfs.cluster import FILE_NAME, changing
+    from qunfs.cluster import FILE_NAME, config_updates
     from qunfs.health.view import level_of
 
-    with changing.locked(cluster.directory) as now:
+    with config_updates.locked(cluster.directory) as now:
         if now.resize is None and (now.resize_directory / "seal").is_dir():
             shutil.rmtree(now.resize_directory, ignore_errors=True)
             say(f"the last resize has ended: bring {now.directory / FILE_NAME} to all machines that lack it")
@@ -156,11 +156,11 @@ def _report_no_resize(cluster: "Cluster") -> None:
 
 def _checked_status(cluster: "Cluster", client: str | None, drop_registers: bool) -> "ClusterStatus":
     """Return the cluster's status.  Raise LocalError if a precondition for starting a resize is not met."""
-    from qunfs.admin.members import require_newest_of
+    from qunfs.admin.membership_changes import require_newest_of
     from qunfs.admin.resize import require_no_registers
     from qunfs.base.formatting import ways_out
-    from qunfs.cluster.contents import any_key
     from qunfs.cluster.credentials import superuser_of
+    from qunfs.cluster.replication_setup import any_key
     from qunfs.health.replicas import what_is_missing
     from qunfs.health.status_queries import cluster_status
 

@@ -235,11 +235,11 @@ def schedule(
     Exit codes: 0 done, 1 not done, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
     from qunfs.admin.contents import require_replicated
-    from qunfs.admin.members import require_newest
+    from qunfs.admin.membership_changes import require_newest
     from qunfs.admin.servers import start_upkeep
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli.config_changes import take_over, tell_others
-    from qunfs.cluster import changing, load
+    from qunfs.cluster import config_updates, load
     from qunfs.cluster.snapshots import parse_schedule, split_rules
 
     words = " ".join(rules or ())
@@ -250,7 +250,7 @@ def schedule(
     require_replicated(cluster)
     if given is not None or keep_max_s:
         require_newest(directory)
-        cluster = changing.set_schedule(directory, given, keep_max_s)
+        cluster = config_updates.set_schedule(directory, given, keep_max_s)
         tell_others(cluster, running := take_over(cluster))
         if given and running and (hindrance := start_upkeep(cluster)):
             say(hindrance)
@@ -318,11 +318,11 @@ def drop(
     Exit codes: 0 order written, 1 not written, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
     from qunfs.admin.contents import require_replicated
-    from qunfs.admin.members import require_newest
+    from qunfs.admin.membership_changes import require_newest
     from qunfs.cli import snapshot_operations as work
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cli.config_changes import take_over, tell_others
-    from qunfs.cluster import changing, load
+    from qunfs.cluster import config_updates, load
 
     if (since is None) == (before is None):
         raise typer.BadParameter("give either --before TIME for the oldest snapshots, or --since TIME for the newest")
@@ -341,7 +341,7 @@ def drop(
         typer.confirm("Drop them for good?", abort=True, err=True)
     require_newest(directory)
     clocks_ns = work.prepare_drop(cluster, client, wait, going or []) if oldest else ()
-    cluster, where = changing.drop_snapshots(directory, time_s, clocks_ns), shlex.quote(str(directory))
+    cluster, where = config_updates.drop_snapshots(directory, time_s, clocks_ns), shlex.quote(str(directory))
     tell_others(cluster, take_over(cluster))
     say(f"when all servers have the file, pin the other snapshots anew: qunfs contents scrub {where} --quick")
     say(f"then gc frees the space after its grace period; to free it at once see: qunfs contents gc {where} --help")

@@ -21,7 +21,7 @@ from qunfs.dump.writing import DumpStats
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.client.passes import View
+from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.snapshots import retention
@@ -29,7 +29,7 @@ from qunfs.snapshots.catalog import Catalog, Snapshot
 from qunfs.snapshots.exact_restore import ExactRestore
 from qunfs.snapshots.restoring import PinCheck, Plan, Restore, RestoreResult
 from qunfs.snapshots.taking import SnapshotCreator, SnapshotResult
-from qunfs.snapshots.tree_diff import FROM_THE_ROOT, Path, Tree, changes, follow, path_text
+from qunfs.snapshots.tree_diff import FROM_THE_ROOT, Path, SubtreeCopy, changes, follow, path_text
 from qunfs.snapshots.user_paths import locate, mounted_directories
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.server_group import left_out_lines
@@ -138,7 +138,7 @@ def diff(
         second = None if against is None else catalog.select(found, against, None, say)
         other = live if second is None else catalog.open(second)
         assert other is not None
-        with Tree(catalog.open(first), cluster.n, show) as old, Tree(other, cluster.n, show) as new:
+        with SubtreeCopy(catalog.open(first), cluster.n, show) as old, SubtreeCopy(other, cluster.n, show) as new:
             path = await locate(cluster, wanted.path, [other, old.core], say)
             tops = await _read(old, path), await _read(new, path)
             if tops == (None, None):
@@ -184,7 +184,7 @@ def restore(
             if len(along) <= len(path):
                 hint = await _older_snapshot_hint(catalog, found[: found.index(snapshot)], path)
                 raise LocalError(f"snapshot {snapshot} has no {path_text(path)}; {hint}")
-            with Tree(frozen, cluster.n, show) as old, Tree(core, cluster.n, show) as live:
+            with SubtreeCopy(frozen, cluster.n, show) as old, SubtreeCopy(core, cluster.n, show) as live:
                 kind = ExactRestore if how.exact else Restore
                 restoring = kind(survey, old, live, service, pinned, snapshot.listing.name, how.overwrite, show)
                 if isinstance(restoring, ExactRestore):
@@ -200,7 +200,7 @@ def dump(cluster: Cluster, client: str, wait: float, name: str, file: BinaryIO, 
 
     async def work(catalog: Catalog) -> DumpStats:
         snapshot = catalog.select(await _snapshots_in(catalog), name, None, say)
-        with Tree(catalog.open(snapshot), cluster.n, show) as tree:
+        with SubtreeCopy(catalog.open(snapshot), cluster.n, show) as tree:
             say(f"snapshot {snapshot}; its blocks are kept until {moment_text(snapshot.until_ns)}")
             await tree.read(ROOT)
             return await write_copy(tree, file, show, snapshot.head.moment, cluster.key_fingerprint)
@@ -221,7 +221,7 @@ async def _with_catalog(cluster: Cluster, client: str, wait: float, work: Callab
         return await work(catalog)
 
 
-async def _read(tree: Tree, path: Path) -> int | None:
+async def _read(tree: SubtreeCopy, path: Path) -> int | None:
     """Load the subtree at ``path`` into ``tree``, and return its object id, or None if the path does not exist."""
     along = await follow(tree.core, path)
     if len(along) <= len(path):

@@ -11,7 +11,7 @@ from pathlib import Path
 from qunfs.admin import scan_reports
 from qunfs.admin.mounts import unsent_updates
 from qunfs.admin.scan_reports import litter_objects, littering, littering_lines
-from qunfs.admin.upgrade import Releases
+from qunfs.admin.upgrade import RunningReleases
 from qunfs.base.formatting import counted, in_words, plain
 from qunfs.base.system_errors import is_expected
 from qunfs.cli.contents_status import ContentsStatus
@@ -29,7 +29,6 @@ from qunfs.cli.text_layout import columns, tell, tell_whole
 from qunfs.cluster import Cluster, load
 from qunfs.health.codes import Problem
 from qunfs.health.collect import collect
-from qunfs.health.guard import faults_left
 from qunfs.health.problems import Health, problems, verdict
 from qunfs.health.replicas import (
     ClusterStatus,
@@ -40,6 +39,7 @@ from qunfs.health.replicas import (
     suspects,
     what_is_missing,
 )
+from qunfs.health.stop_safety import faults_left
 from qunfs.health.view import ClusterView, ResizeStage
 from qunfs.host import mounts
 from qunfs.host.mounts import MountRecord
@@ -75,7 +75,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     records, abandoned = view.mounts, [record for record, _ in view.killed_mounts]
     waiting, behind, litter = what_is_missing(status), older(status, records), littering(status, time.time_ns())
     suspected, rows = suspects(status, records, contents.suspects() if contents else ()), view.rows
-    lost_bytes, releases = scan_reports.remembered(cluster), Releases(status)
+    lost_bytes, releases = scan_reports.remembered(cluster), RunningReleases(status)
     if lost_bytes and waiting is None and view.has_client_keys:
         lost_bytes = scan_reports.still_noted(cluster, client, lost_bytes)
     if as_json:

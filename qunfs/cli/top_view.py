@@ -52,7 +52,7 @@ _MOUNT_RATES: Final[_Rates] = {
 }
 
 
-class _Sample(NamedTuple):
+class _CounterSample(NamedTuple):
     """One sample of the counters of all replicas and local mounts."""
 
     at: float
@@ -135,13 +135,13 @@ async def _show(core: QuClient, delay_s: float, iterations: int | None, show: Ca
         before = now
 
 
-async def _sample(core: QuClient) -> _Sample:
+async def _sample(core: QuClient) -> _CounterSample:
     at, records = trio.current_time(), {record.pid: record for record in mounts.records(core.cluster)}
     recorded_at = {pid: at - min(RECORD_SECONDS, mounts.record_age(core.cluster, pid)) for pid in records}
-    return _Sample(at, await status_through(core), records, recorded_at)
+    return _CounterSample(at, await status_through(core), records, recorded_at)
 
 
-def _frame(view: ClusterView, before: _Sample, now: _Sample) -> Iterator[str]:
+def _frame(view: ClusterView, before: _CounterSample, now: _CounterSample) -> Iterator[str]:
     seconds = now.at - before.at
     yield from wrapped(f"{time.strftime('%H:%M:%S')}  {headline(now.status)}; numbers are per second")
     yield ""
@@ -166,7 +166,7 @@ def _replica(server: int, before: ClusterStatus, now: ClusterStatus, seconds: fl
     return [server, state, *_rates(_REPLICA_RATES, old.values if is_same_process else None, new.values, seconds)]
 
 
-def _mount(pid: int, before: _Sample, now: _Sample) -> list[Any]:
+def _mount(pid: int, before: _CounterSample, now: _CounterSample) -> list[Any]:
     """Return a mount's table row.  Rates use the times when the mount published its counters, not the poll times."""
     old, new = before.records.get(pid), now.records[pid]
     seconds = max(RECORD_SECONDS, now.recorded_at[pid] - before.recorded_at.get(pid, 0))

@@ -56,7 +56,7 @@ def upgrade(
     """
     from qunfs.admin.upgrade import RollingRestart
     from qunfs.cluster import fork_check, load
-    from qunfs.health.guard import Action
+    from qunfs.health.stop_safety import Action
 
     if restart + wait + finish + as_json > 1:
         raise typer.BadParameter("give only one of --restart, --wait, --finish and --json")
@@ -85,15 +85,18 @@ def upgrade(
 
 
 def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
-    from qunfs.admin.upgrade import Releases, next_step
+    from qunfs.admin.upgrade import RunningReleases, next_step
     from qunfs.cli.text_layout import columns, tell, tell_whole
-    from qunfs.health import guard
+    from qunfs.health import stop_safety
     from qunfs.health.collect import collect_servers
     from qunfs.net.version_negotiation import RELEASE
-    from qunfs.protocol.model.protocols import PROTOCOL
+    from qunfs.protocol.model.protocol_numbers import PROTOCOL
 
     now = collect_servers(cluster, client)
-    releases, obstacle = Releases(now.status), guard.describe(guard.obstacles(now, guard.Action.STOP)) or None
+    releases, obstacle = (
+        RunningReleases(now.status),
+        stop_safety.describe(stop_safety.obstacles(now, stop_safety.Action.STOP)) or None,
+    )
     report, step = releases.as_object(), next_step(releases, RELEASE, shlex.quote(str(cluster.directory)))
     if as_json:
         report |= {"release": RELEASE, "newest_protocol": PROTOCOL, "may_stop": obstacle is None}
@@ -136,12 +139,12 @@ def _restart(
 def _finish(cluster: "Cluster", client: str | None, force: bool) -> None:
     from qunfs.admin.upgrade import require_may_finish
     from qunfs.cli.config_changes import RECONNECT_SECONDS, take_over, tell_others
-    from qunfs.cluster import changing
-    from qunfs.protocol.model.protocols import PROTOCOL
+    from qunfs.cluster import config_updates
+    from qunfs.protocol.model.protocol_numbers import PROTOCOL
 
     if warning := require_may_finish(cluster, client, force):
         say(warning)
-    finished = changing.raise_protocol(cluster.directory)
+    finished = config_updates.raise_protocol(cluster.directory)
     since = "already" if cluster.protocol == PROTOCOL else f"from version {finished.version} of cluster.toml on"
     say(f"the cluster has protocol {PROTOCOL} {since}, which is the newest that this program speaks")
     if cluster.protocol < PROTOCOL:

@@ -13,8 +13,8 @@ A host needs only cluster.toml and the directories of the principals that run on
     DIR/servers/I/blocks, DIR/clients/NAME/contents.key      only with replicated contents
 """
 
+from qunfs.cluster.cluster_creation import create
 from qunfs.cluster.file import load
-from qunfs.cluster.making import create
 from qunfs.cluster.model import FILE_NAME, Client, Cluster, Genesis, Rights, Server, Squash
 from qunfs.cluster.times import Times
 

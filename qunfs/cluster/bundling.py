@@ -8,10 +8,10 @@ from pathlib import Path
 
 from qunfs.base.paths import creating, replacing
 from qunfs.cluster import fork_check
-from qunfs.cluster.contents import any_key
 from qunfs.cluster.file import read
 from qunfs.cluster.keys import PRIVATE
 from qunfs.cluster.model import CONTENTS_KEY, FILE_NAME, Cluster, keys_directory
+from qunfs.cluster.replication_setup import any_key
 from qunfs.protocol.model.errors import LocalError
 
 

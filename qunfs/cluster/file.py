@@ -31,11 +31,11 @@ from qunfs.cluster.model import (
 )
 from qunfs.cluster.snapshots import Snapshots
 from qunfs.cluster.tables import LEVELS_MAX as LEVELS_MAX
-from qunfs.cluster.tables import REMEDY, Table
+from qunfs.cluster.tables import REMEDY, ConfigTable
 from qunfs.cluster.times import TIME_KEYS, Times
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.protocols import FIRST, PROTOCOL, PROTOCOL_END, RESIZING
+from qunfs.protocol.model.protocol_numbers import FIRST, PROTOCOL, PROTOCOL_END, RESIZING
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums
 
@@ -108,15 +108,15 @@ def parse(path: Path, saved: bytes, stamp: Stamp | None = None) -> Cluster:
     except (ValueError, RecursionError) as error:
         raise LocalError(f"{path}: not TOML ({error}); {REMEDY}") from error
     try:
-        return _cluster_of(Table(path, "", fields), stamp)
+        return _cluster_of(ConfigTable(path, "", fields), stamp)
     except LocalError:
         # Retry, ignoring users' own annotations such as Version = "spring", which have always been allowed.
         with contextlib.suppress(LocalError):
-            return _cluster_of(Table(path, "", fields, exact=True), stamp)
+            return _cluster_of(ConfigTable(path, "", fields, exact=True), stamp)
         raise
 
 
-def _cluster_of(top: Table, stamp: Stamp | None) -> Cluster:
+def _cluster_of(top: ConfigTable, stamp: Stamp | None) -> Cluster:
     protocol = _load_protocol(top)
     replicated = _is_replicated(top)
     _refuse_misplaced(top)
@@ -160,7 +160,7 @@ def _cluster_of(top: Table, stamp: Stamp | None) -> Cluster:
     return cluster
 
 
-def _load_resize(table: Table, old: ServerSet, replicated: bool) -> Resize:
+def _load_resize(table: ConfigTable, old: ServerSet, replicated: bool) -> Resize:
     servers, keys = _load_servers(table, replicated), table.tables("key", len(KEY_NAMES))
     if len(keys) < len(KEY_NAMES):
         raise table.error("key", f"given {len(KEY_NAMES)} times, as qunfs resize has written it")
@@ -173,7 +173,7 @@ def _load_resize(table: Table, old: ServerSet, replicated: bool) -> Resize:
     )
 
 
-def _load_protocol(top: Table) -> int:
+def _load_protocol(top: ConfigTable) -> int:
     """Return the protocol number of cluster.toml.  Read it first: a newer protocol may explain any other error."""
     protocol = top.integer("protocol", FIRST, PROTOCOL_END - 1) if top.has("protocol") else FIRST
     if protocol > PROTOCOL:
@@ -184,7 +184,7 @@ def _load_protocol(top: Table) -> int:
     return protocol
 
 
-def _is_replicated(top: Table) -> bool:
+def _is_replicated(top: ConfigTable) -> bool:
     """Return whether file contents are replicated.  Raises LocalError if ``format`` or ``key_fingerprint`` differs."""
     replicated = top.has("contents") and top.choice("contents", CONTENTS) == "replicated"
     if replicated and not top.has("key_fingerprint"):
@@ -194,12 +194,12 @@ def _is_replicated(top: Table) -> bool:
     return replicated
 
 
-def _tables_below(top: Table) -> list[Table]:
+def _tables_below(top: ConfigTable) -> list[ConfigTable]:
     members = [*top.tables("server", DEFAULT_LIMITS.servers_max), *top.tables("client", CLIENTS_MAX)]
     return [top.table("genesis"), *[top.table(name) for name in ("times", "snapshots") if top.has(name)], *members]
 
 
-def _refuse_misplaced(top: Table) -> None:
+def _refuse_misplaced(top: ConfigTable) -> None:
     """Raise LocalError if a top-level key was written below a table header, where it would have no effect."""
     for table in _tables_below(top):
         for name in ("local_sockets", "version", "contents", "reserve_bytes", "history", "retired_index", "protocol"):
@@ -207,14 +207,14 @@ def _refuse_misplaced(top: Table) -> None:
                 raise table.error(name, "at the top of the file, above [genesis]")
 
 
-def _load_times(top: Table) -> Times:
+def _load_times(top: ConfigTable) -> Times:
     if not top.has("times"):
         return Times()
     table = top.table("times")
     return Times(**{f"{key}_s": table.seconds(key) for key in TIME_KEYS if table.has(key)})
 
 
-def _load_snapshots(top: Table) -> Snapshots:
+def _load_snapshots(top: ConfigTable) -> Snapshots:
     if not top.has("snapshots"):
         return Snapshots()
     table = top.table("snapshots")
@@ -222,7 +222,7 @@ def _load_snapshots(top: Table) -> Snapshots:
     return Snapshots(schedule, table.drops("drops") if table.has("drops") else ())
 
 
-def _load_servers(top: Table, replicated: bool) -> tuple[Server, ...]:
+def _load_servers(top: ConfigTable, replicated: bool) -> tuple[Server, ...]:
     servers: list[Server] = []
     for index, table in enumerate(top.tables("server", DEFAULT_LIMITS.servers_max)):
         server = Server(
@@ -242,7 +242,7 @@ def _load_servers(top: Table, replicated: bool) -> tuple[Server, ...]:
     return tuple(servers)
 
 
-def _load_clients(top: Table) -> tuple[Client, ...]:
+def _load_clients(top: ConfigTable) -> tuple[Client, ...]:
     clients: list[Client] = []
     for table in top.tables("client", CLIENTS_MAX):
         client = Client(

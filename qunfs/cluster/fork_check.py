@@ -13,7 +13,7 @@ from typing import Final
 
 from qunfs.base.paths import sync_directory
 from qunfs.cluster import keys
-from qunfs.cluster.comparing import changes
+from qunfs.cluster.config_diff import changes
 from qunfs.cluster.file import ProgramTooOld, has_changed, load, parse, read, text_of
 from qunfs.cluster.history import follows, is_altered, link_of
 from qunfs.cluster.model import FILE_NAME, Cluster

@@ -14,7 +14,7 @@ from dataclasses import replace
 from typing import Any
 
 from qunfs.cluster.model import Cluster, Link
-from qunfs.protocol.model.protocols import FIRST
+from qunfs.protocol.model.protocol_numbers import FIRST
 
 
 def link_of(cluster: Cluster) -> Link:

@@ -18,7 +18,7 @@ from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
-from qunfs.protocol.model.protocols import FIRST
+from qunfs.protocol.model.protocol_numbers import FIRST
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica import admission
 

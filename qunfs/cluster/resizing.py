@@ -6,11 +6,10 @@ from pathlib import Path
 
 from qunfs.base.paths import give_to_owner, sync_directory
 from qunfs.cluster import fork_check
-from qunfs.cluster.changing import commit, locked
-from qunfs.cluster.contents import with_block_ports
+from qunfs.cluster.cluster_creation import check_servers, common_name, free_addresses
+from qunfs.cluster.config_updates import commit, locked
 from qunfs.cluster.history import next_version
 from qunfs.cluster.keys import new_certificate, new_mac_key
-from qunfs.cluster.making import check_servers, common_name, free_addresses
 from qunfs.cluster.model import (
     FIRST_KEY,
     KEY_NAMES,
@@ -22,9 +21,10 @@ from qunfs.cluster.model import (
     label_of,
     resize_key,
 )
+from qunfs.cluster.replication_setup import with_block_ports
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.protocols import RESIZING
+from qunfs.protocol.model.protocol_numbers import RESIZING
 from qunfs.protocol.model.quorum import QuorumSystem
 
 Address = tuple[str, int]

@@ -13,10 +13,13 @@ from qunfs.base.quantities import parse_size
 from qunfs.cluster.model import CLIENTS_MAX, ID_MAX, Link
 from qunfs.cluster.snapshots import DropOrder, ScheduleRule, parse_schedule, split_rules
 from qunfs.cluster.times import TIME_KEYS, parse_setting
+from qunfs.compat.old_names import attributes_of
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.protocols import FIRST
+from qunfs.protocol.model.protocol_numbers import FIRST
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
+
+__getattr__ = attributes_of(__name__)
 
 log = logging.getLogger(__name__)
 
@@ -91,7 +94,7 @@ def _certificate(pem: str) -> bytes:
     return der
 
 
-class Table:
+class ConfigTable:
     """One table of cluster.toml, with a validating getter for each type.  Errors name the file and the field."""
 
     def __init__(self, path: Path, where: str, fields: dict[str, Any], exact: bool = False) -> None:
@@ -251,14 +254,14 @@ class Table:
             raise self.error(field, "true or false")
         return value
 
-    def table(self, field: str) -> "Table":
+    def table(self, field: str) -> "ConfigTable":
         value = self._fields.get(field)
         if not isinstance(value, dict):
             raise self.error(field, "a table")
-        return Table(self.path, field, value, self._exact)
+        return ConfigTable(self.path, field, value, self._exact)
 
-    def tables(self, field: str, count_max: int) -> "list[Table]":
+    def tables(self, field: str, count_max: int) -> "list[ConfigTable]":
         value = self._fields.get(field)
         if not isinstance(value, list) or not 1 <= len(value) <= count_max or any(type(v) is not dict for v in value):
             raise self.error(field, f"given from 1 to {count_max} times as [[{field}]]")
-        return [Table(self.path, f"{field}[{i}]", entry, self._exact) for i, entry in enumerate(value)]
+        return [ConfigTable(self.path, f"{field}[{i}]", entry, self._exact) for i, entry in enumerate(value)]

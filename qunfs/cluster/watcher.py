@@ -6,7 +6,7 @@ from logging import Logger
 from typing import Final
 
 from qunfs.cluster.model import FILE_NAME, Cluster
-from qunfs.cluster.successor import has_changed, successor
+from qunfs.cluster.reload_check import has_changed, successor
 from qunfs.protocol.model.errors import LocalError
 
 LOOK_S: Final = 1.0

@@ -21,14 +21,14 @@ from qunfs.nfs.types import fattr3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs import local, open_file, root_hashes
+from qunfs.vfs import local_backend, open_file, root_hashes
 from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import FileTable
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import LocalState, OpenFile
-from qunfs.vfs.replication import Replication
+from qunfs.vfs.replication import RunningBlockAccess
 
 Void = Callable[[int], None]
 
@@ -122,7 +122,7 @@ def _of_layer(method: Callable[..., Any]) -> Any:
 class FileIO:
     """The old interface to file contents: reads and writes are synchronous, and writers take the file's lock."""
 
-    _replication: Replication | None = None
+    _replication: RunningBlockAccess | None = None
 
     def __init__(
         self, service: MetadataService, contents: ContentStore, files: FileTable, void: Void, *, revalidate: bool = True
@@ -138,7 +138,7 @@ class FileIO:
         self._layer = FileLayer(service, contents, files, revalidate=revalidate)
         inner: Any = self._layer.contents
         self._contents = inner
-        self._local: local.LocalContents = getattr(inner, "_local", inner)
+        self._local: local_backend.LocalContents = getattr(inner, "_local", inner)
 
     _open = _of_layer(FileLayer.open)
     fetch_and_read = _of_layer(FileLayer.read)
@@ -226,7 +226,7 @@ class ReplicatedIO(FileIO):
         contents: ContentStore,
         files: FileTable,
         void: Void,
-        replication: Replication,
+        replication: RunningBlockAccess,
         *,
         revalidate: bool = True,
     ) -> None:
@@ -300,7 +300,7 @@ _OLD_MEMBERS: Final[dict[type, dict[str, object]]] = {
         "root_ctime": _field_of("replicated", "root_ctime"),
         "has_lost_writes": property(lambda _: False, lambda *_: None),
         "writers": frozenset(),  # Only mounts had writers, and a mount does not expose its open files.
-        "told_by_size": lambda file, offset: local._shows_in_size(file, offset),
+        "told_by_size": lambda file, offset: local_backend._shows_in_size(file, offset),
         "drop_descriptor": lambda file: file.local.close(),
     },
     FileTable: {

@@ -1,13 +1,13 @@
-"""Restore ``Replication.statvfs`` on import.  This must work without FUSE, because NFS servers used it too."""
+"""Restore ``RunningBlockAccess.statvfs`` on import.  This must work without FUSE, because NFS servers used it too."""
 
 import os
 
-from qunfs.vfs.replication import Replication, replicating
+from qunfs.vfs.replication import RunningBlockAccess, replicating
 
-__all__ = ["Replication", "replicating"]
+__all__ = ["RunningBlockAccess", "replicating"]
 
 
-def _statvfs(self: Replication, local: os.statvfs_result) -> os.statvfs_result:
+def _statvfs(self: RunningBlockAccess, local: os.statvfs_result) -> os.statvfs_result:
     """Return the local disk's statvfs, with the block servers' total and free space in place of the disk's."""
     room = self.room()
     if room is None:
@@ -16,4 +16,4 @@ def _statvfs(self: Replication, local: os.statvfs_result) -> os.statvfs_result:
     return os.statvfs_result((local.f_bsize, local.f_frsize, total, free, free, *local[5:]))
 
 
-Replication.statvfs = _statvfs  # type: ignore[attr-defined]
+RunningBlockAccess.statvfs = _statvfs  # type: ignore[attr-defined]

@@ -12,7 +12,7 @@ from qunfs.cluster import Cluster
 from qunfs.vfs.replication import BlockAccess
 
 
-class _ReserveClient(NamedTuple):
+class _OverQuotaBlockClient(NamedTuple):
     """A block client wrapper whose puts may exceed a quota or use reserved disk space, as far as ``draw`` permits."""
 
     client: BlockClient
@@ -46,8 +46,11 @@ async def block_access(
     def grace_s() -> float:
         return blocks.cluster.times.full_grace_s
 
-    servers, for_shortening = _ReserveClient(blocks, Overdraft.ACCEPTED), _ReserveClient(blocks, Overdraft.SHORTENING)
-    for_queue = _ReserveClient(blocks, Overdraft.ACCEPTED, priority=True)
+    servers, for_shortening = (
+        _OverQuotaBlockClient(blocks, Overdraft.ACCEPTED),
+        _OverQuotaBlockClient(blocks, Overdraft.SHORTENING),
+    )
+    for_queue = _OverQuotaBlockClient(blocks, Overdraft.ACCEPTED, priority=True)
     access = BlockAccess(servers, seal, blocks.room, cache_bytes, may_write, grace_s, blocks, for_shortening, for_queue)
     async with blocks.running(outlasts_cancellation=True):
         yield blocks, access

@@ -106,7 +106,7 @@ async def keep_record(
 
     async with trio.open_nursery() as nursery:
         if blocks is not None:
-            from qunfs.upkeep.presence import publish
+            from qunfs.upkeep.mount_heartbeats import publish
 
             nursery.start_soon(publish, lambda: core.cluster, lambda: latest)
         await _keep_local_record(cluster, core, own, blocks, note)

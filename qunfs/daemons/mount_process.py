@@ -25,7 +25,7 @@ from qunfs.daemons.client_process import (
     tell_counts,
 )
 from qunfs.daemons.mount_options import KERNEL_FLAGS, TIMEO, TIMEOUT_SECONDS_MAX, WRITEBACK, typed_options
-from qunfs.daemons.mount_reports import ANY_PATH, NOTE, READY, Announcer
+from qunfs.daemons.mount_reports import ANY_PATH, NOTE, READY, MountProgressReporter
 from qunfs.daemons.mount_request import MountRequest
 from qunfs.health.status_queries import ask_for_clocks
 from qunfs.host import mounts
@@ -45,10 +45,10 @@ log = logging.getLogger("qunfs.mount")
 def serve(request: MountRequest, report_to: int) -> None:
     """Serve a mount, and report its progress to the descriptor ``report_to``, or to stderr if that is negative."""
     if report_to < 0:
-        serve_here(request, Announcer(None))
+        serve_here(request, MountProgressReporter(None))
         return
     with open(report_to, "w", buffering=1, errors=ANY_PATH) as pipe:
-        tell = Announcer(pipe)
+        tell = MountProgressReporter(pipe)
 
         def announce(word: str, text: str = "") -> None:
             if word == READY and os.getpgrp() != os.getpid():

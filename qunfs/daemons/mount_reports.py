@@ -13,7 +13,7 @@ ANY_PATH: Final = "surrogateescape"
 """Encoding error handler that lets reports contain paths that are not UTF-8."""
 
 
-class Announcer:
+class MountProgressReporter:
     """A reporter of a mount's progress, to the parent process through a pipe, or to stderr if ``pipe`` is None."""
 
     def __init__(self, pipe: IO[str] | None) -> None:

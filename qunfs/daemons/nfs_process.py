@@ -32,7 +32,7 @@ from qunfs.daemons.client_process import (
     stop_on_signals,
     tell_counts,
 )
-from qunfs.daemons.mount_reports import Announcer
+from qunfs.daemons.mount_reports import MountProgressReporter
 from qunfs.daemons.snapshot_access import OpenedSnapshot, open_snapshot
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
@@ -43,14 +43,14 @@ from qunfs.host.processes import raise_descriptor_limit
 from qunfs.host.systemd_notify import tell_ready
 from qunfs.host.throttle import Throttle
 from qunfs.nfs.service import MetadataService
-from qunfs.nfsd.access import Access
+from qunfs.nfsd.access import ExportChecker
 from qunfs.nfsd.connections import DEFAULT_BOUNDS, ConnectionLimits
 from qunfs.nfsd.export_overlaps import overlap_warnings
 from qunfs.nfsd.exports import Export, Exports
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.handles import load_key
 from qunfs.nfsd.locks.callbacks import Callbacks
-from qunfs.nfsd.locks.locking import server_locks
+from qunfs.nfsd.locks.cluster_locking import server_locks
 from qunfs.nfsd.locks.manager import LockManager
 from qunfs.nfsd.locks.read_only import read_only_locks
 from qunfs.nfsd.portmap import PORTMAP_PORT
@@ -94,10 +94,10 @@ def serve(request: NfsRequest) -> None:
     """Run an NFS server until SIGTERM or SIGINT.  Raises LocalError."""
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # SIGHUP must not kill a server that is starting or stopping.
     key = load_key(request.cluster.directory)
-    with client_daemon(request.cluster, Announcer(None)) as throttle:
+    with client_daemon(request.cluster, MountProgressReporter(None)) as throttle:
         raise_descriptor_limit()
         if request.snapshot is None:
-            trio.run(_run, request, Access(request.exports, key), throttle)
+            trio.run(_run, request, ExportChecker(request.exports, key), throttle)
         else:
             trio.run(_run_snapshot, request, request.snapshot, key, throttle)
 
@@ -110,7 +110,7 @@ async def _run_snapshot(request: NfsRequest, name: str, key: bytes, throttle: Th
         async with open_snapshot(request.cluster, request.client, name, log.warning) as opened:
             log.info("showing %s", opened)
             shown = opened.snapshot.listing.name if opened.snapshot else name.encode()
-            access = Access(request.exports, blake3(shown, key=key).digest())
+            access = ExportChecker(request.exports, blake3(shown, key=key).digest())
             with contextlib.closing(ContentStore(opened.folder)) as store:
                 async with store.serving(), replicating(opened.access, opened.folder) as replication:
                     data = FileData(opened.service, store, None, replication)
@@ -124,13 +124,13 @@ async def _maintain_snapshot(opened: OpenedSnapshot, record: mounts.MountRecord)
     await opened.run(replace(record, nfs_clients=[]))
 
 
-async def _run(request: NfsRequest, access: Access, throttle: Throttle) -> None:
+async def _run(request: NfsRequest, access: ExportChecker, throttle: Throttle) -> None:
     core = LeaseHoldingClient(request.cluster, request.client, REGISTRY, HISTORIES_KEPT)
     async with core.running(outlasts_cancellation=True), trio.open_nursery() as nursery:
         nursery.start_soon(_handle_signals, request, nursery)
         nursery.start_soon(tell_counts, throttle)
         service = MetadataService(core, request.cluster.n, secrets.randbits)
-        await await_quorum(core, service, request.client, request.wait_seconds, Announcer(None))
+        await await_quorum(core, service, request.client, request.wait_seconds, MountProgressReporter(None))
         for line in await ask_for_clocks(core):
             log.warning("%s", line)
         client = request.cluster.client(request.client)

@@ -44,7 +44,7 @@ async def serve_tracers(mountpoint: Path, core: QuClient, of_blocks: Callable[[]
     async def serve(stream: trio.SocketStream) -> None:
         with contextlib.suppress(trio.BrokenResourceError, ValueError):
             if is_trusted(cast(socket.socket, stream.socket)):
-                tracer = _Tracer(int(await stream.receive_some(16)))
+                tracer = _TraceSession(int(await stream.receive_some(16)))
                 await tracer.serve(stream, core, lambda: Counter(core.statistics() | of_blocks()))
 
     with trio.socket.socket(socket.AF_UNIX) as listener:
@@ -57,7 +57,7 @@ async def serve_tracers(mountpoint: Path, core: QuClient, of_blocks: Callable[[]
         await trio.serve_listeners(serve, [trio.SocketListener(listener)])
 
 
-class _Tracer:
+class _TraceSession:
     """One tracer's connection: its process filter and its queue of events."""
 
     def __init__(self, ancestor: int) -> None:

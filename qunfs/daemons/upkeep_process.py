@@ -41,7 +41,7 @@ _WITHOUT_REPLICAS_MAX_S: Final = 60.0
 """Time without local replicas after which upkeep exits.  It is longer than a replica's restart takes."""
 
 
-class _Job:
+class _ScheduledJob:
     """The schedule and last known outcome of one upkeep job: gc, scrub or snapshot."""
 
     def __init__(self, cluster: Cluster, client: str, name: str) -> None:
@@ -119,7 +119,7 @@ def keep(cluster: Cluster, client: str, metrics: str | None, with_replicas: bool
     log_to_standard_error()
     priority.lower_process()
     directory_tracking.hold(run_directory := cluster.run_directory)
-    jobs = [_Job(cluster, client, name) for name in (*JOBS, SNAPSHOT)]
+    jobs = [_ScheduledJob(cluster, client, name) for name in (*JOBS, SNAPSHOT)]
     if metrics is not None:
         from qunfs.metrics import upkeep
 

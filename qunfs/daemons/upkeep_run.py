@@ -35,7 +35,7 @@ from qunfs.health.status_queries import answers_of
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.task_dump import dump_on_signal
 from qunfs.nfs.service import MetadataService
-from qunfs.protocol.client.passes import View
+from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.scan.histories import PATIENCE_S

@@ -8,11 +8,11 @@ from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import Final
 
-from qunfs.delegation.backlog import Backlog, Entry
 from qunfs.delegation.conflicts import SETATTR, with_stake, written_by
-from qunfs.delegation.lease_lifecycle import Tenure
-from qunfs.delegation.sender import Sender
+from qunfs.delegation.lease_lifecycle import LeaseLifecycle
 from qunfs.delegation.update_merging import folded
+from qunfs.delegation.write_back_queue import Backlog, Entry
+from qunfs.delegation.write_back_sender import Sender
 from qunfs.objects.contents import COMMIT, PUSH
 from qunfs.objects.locks import LOCK
 from qunfs.objects.naming import CREATE
@@ -22,15 +22,15 @@ from qunfs.objects.revocations import GUARDED
 from qunfs.objects.state import ATTRIBUTES_ROW, ROOT_ROW, entry_key, unpack_attributes
 from qunfs.objects.writer_notes import NOTE
 from qunfs.protocol.client.context import ids_and_types
-from qunfs.protocol.client.group import BYTES_MAX, as_member
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import BUFFERS, Client
+from qunfs.protocol.client.update_batching import BYTES_MAX, as_member
 from qunfs.protocol.model.lease import new_lease, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.operation import Answer, Call, Code, Credentials, Operation, Registry
 from qunfs.protocol.model.packing import new_tuple
-from qunfs.protocol.model.protocols import version_in
+from qunfs.protocol.model.protocol_numbers import version_in
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.execution import Execution, run_method, run_query
 from qunfs.protocol.store.interface import Overlay
@@ -62,7 +62,7 @@ class CachingClient(Client):
     ) -> None:
         super().__init__(identity, quorums, registry, uniform, limits, buffers, objects_kept)
         self._mode = Mode.NONE
-        self.tenure = Tenure(self._context, b"")
+        self.tenure = LeaseLifecycle(self._context, b"")
         self.backlog = Backlog()
         self.sender = Sender(self.backlog, b"", quorums.n, lambda _: None)
         self.deferred: Final[list[int]] = []
@@ -79,7 +79,7 @@ class CachingClient(Client):
         ``tag`` selects the mount's lease object, and must be the same at each start of a mount.  ``session`` identifies
         its batches of queued updates for duplicate detection, and must be new each time.
         """
-        self._mode, self.tenure, self.backlog = mode, Tenure(self._context, tag), backlog
+        self._mode, self.tenure, self.backlog = mode, LeaseLifecycle(self._context, tag), backlog
         self.sender = Sender(backlog, session, self._quorums.n, tell)
         self._context.passes.own_object = object_of(new_lease(self._context.identity.client, tag, 0))
 

@@ -14,16 +14,16 @@ from qunfs.delegation.caching_client import CachingClient
 from qunfs.delegation.caching_client import Mode as Mode
 from qunfs.delegation.commit_timestamps import oldest_stamp
 from qunfs.delegation.conflicts import named_by, status_of
-from qunfs.delegation.copies import split_report
+from qunfs.delegation.object_copies import split_report
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import FRESH_NS
 from qunfs.objects.ids import is_directory, type_of
-from qunfs.protocol.client.group import as_member
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import BUFFERS, Completion, Output
 from qunfs.protocol.client.update import update
+from qunfs.protocol.client.update_batching import as_member
 from qunfs.protocol.model.errors import BytesLost, QunfsError
 from qunfs.protocol.model.lease import TAKE
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
@@ -38,7 +38,7 @@ _COUNTED_MAX: Final = 4096
 _MADE_MAX: Final = 16
 
 
-class _Request:
+class _ForwardedRequest:
     """Queries or an update to send to the replicas.  A request without calls only waits for the write-back queue."""
 
     __slots__ = ("after", "began", "calls", "expected", "is_spoilt", "is_update", "may_follow", "ticket")
@@ -76,8 +76,8 @@ class Holder(CachingClient):
         """Callback that returns whether a file has lost writes.  Such a file must not be renamed or linked."""
         self.is_lease_needed: Callable[[], bool] = bool
         """Callback that returns whether the kernel's caches still rely on the lease, which delays returning it."""
-        self._held_back: list[_Request] = []
-        self._sent: dict[int, _Request] = {}
+        self._held_back: list[_ForwardedRequest] = []
+        self._sent: dict[int, _ForwardedRequest] = {}
         self._own: dict[int, Callable[[Completion], None]] = {}
         """Map from ticket to completion callback, for operations that the holder started itself."""
         self._lease_ticket = self._step_ticket = self._heartbeat_ticket = self._return_ticket = 0
@@ -99,7 +99,7 @@ class Holder(CachingClient):
         answers = self.answer_here(calls, now)
         if answers is not None:
             return self._answer(answers)
-        request = _Request(self._new_ticket(), list(calls), False, self._last_entry_on(calls), now)
+        request = _ForwardedRequest(self._new_ticket(), list(calls), False, self._last_entry_on(calls), now)
         request.may_follow = not self.backlog.entries
         return self._forward(request)
 
@@ -118,7 +118,7 @@ class Holder(CachingClient):
         """
         self._now = now
         after = self.backlog.added if until is None else until
-        return self._forward(_Request(self._new_ticket(), [], False, after, now))
+        return self._forward(_ForwardedRequest(self._new_ticket(), [], False, after, now))
 
     def submit_ahead(self, call: Call, now: float) -> int:
         """Submit a call that bypasses the write-back queue, for work that the queue itself waits for.
@@ -198,9 +198,9 @@ class Holder(CachingClient):
         if call.method == TAKE:
             call = replace(call, argument=pack(self._context.passes.returned))
         self._count_busy(call, 1)
-        return self._forward(_Request(self._new_ticket(), [call], True, self.backlog.added, self._now))
+        return self._forward(_ForwardedRequest(self._new_ticket(), [call], True, self.backlog.added, self._now))
 
-    def _forward(self, request: _Request) -> int:
+    def _forward(self, request: _ForwardedRequest) -> int:
         if self._must_wait(request):
             self._held_back.append(request)
             if self.on_awaited is not None:
@@ -209,10 +209,10 @@ class Holder(CachingClient):
             self._send(request)
         return request.ticket
 
-    def _must_wait(self, request: _Request) -> bool:
+    def _must_wait(self, request: _ForwardedRequest) -> bool:
         return request.after > self.backlog.done
 
-    def _send(self, request: _Request) -> None:
+    def _send(self, request: _ForwardedRequest) -> None:
         self._sent[request.ticket] = request
         if request.is_update and self._names_a_loss(request.calls[0]):
             error = BytesLost("cannot rename or link a file that has lost bytes: rewrite it, or copy it")
@@ -235,7 +235,7 @@ class Holder(CachingClient):
             return False
         return True in [has_lost_writes(obj) for obj in named_by(as_member(call, self.wall_ns))]
 
-    def _note_expected(self, request: _Request) -> None:
+    def _note_expected(self, request: _ForwardedRequest) -> None:
         """Record what cached copies that are due for revalidation would answer, to compare with the replicas."""
         for place, call in enumerate(request.calls):
             obj = call.objects[0][0]
@@ -256,7 +256,7 @@ class Holder(CachingClient):
         else:
             follows(completion)
 
-    def _queried(self, request: _Request, completion: Completion) -> Completion:
+    def _queried(self, request: _ForwardedRequest, completion: Completion) -> Completion:
         answers: list[Answer] = completion.result
         for place, run in request.expected:
             obj = request.calls[place].objects[0][0]
@@ -266,7 +266,7 @@ class Holder(CachingClient):
                 self.tenure.copies.confirm(obj, request.began)
         return completion if request.may_follow else _without_followed(completion)
 
-    def _updated(self, request: _Request, completion: Completion) -> Completion:
+    def _updated(self, request: _ForwardedRequest, completion: Completion) -> Completion:
         """Apply the row changes that came with an update's result to the cached copies, and return the bare result."""
         call, copies = request.calls[0], self.tenure.copies
         self._count_busy(call, -1)
@@ -439,7 +439,7 @@ class Holder(CachingClient):
                 self._sent[request.ticket] = request
                 self.completions.append(Completion(request.ticket, None, obstacle))
 
-    def _not_gathered_now(self, waiting: list[_Request]) -> list[_Request]:
+    def _not_gathered_now(self, waiting: list[_ForwardedRequest]) -> list[_ForwardedRequest]:
         """Add the waiting updates that now fit to the write-back queue, and return the requests that remain.
 
         So an update that found the queue full need not wait until it is empty.
@@ -447,7 +447,7 @@ class Holder(CachingClient):
         for request in waiting:
             if request.is_update:
                 self._count_busy(request.calls[0], -1)
-        rest: list[_Request] = []
+        rest: list[_ForwardedRequest] = []
         for request in waiting:
             answer = self._gather_late(request.calls[0]) if request.is_update else None
             if answer is not None:

@@ -5,11 +5,11 @@ from dataclasses import replace
 from math import inf
 from typing import Final
 
-from qunfs.delegation.copies import Copies, split_report
+from qunfs.delegation.object_copies import Copies, split_report
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Running
-from qunfs.protocol.client.passes import EXTENSION_MAX_S, PATIENCE_SHARE
+from qunfs.protocol.client.lease_exemptions import EXTENSION_MAX_S, PATIENCE_SHARE
+from qunfs.protocol.client.lease_recall import Recalls
 from qunfs.protocol.client.query import fetch
-from qunfs.protocol.client.recall import Recalls
 from qunfs.protocol.client.update import update
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.lease import (
@@ -24,7 +24,7 @@ from qunfs.protocol.model.lease import (
     THROUGH_S,
     LeaseRow,
     LeaseState,
-    Stage,
+    WriteBackStage,
     new_lease,
     next_serial,
     object_of,
@@ -34,7 +34,7 @@ from qunfs.protocol.model.lease import (
 )
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocols import HEARTBEATS
+from qunfs.protocol.model.protocol_numbers import HEARTBEATS
 
 CHECK_S: Final = 0.2
 """Interval at which the holder checks whether its lease was recalled.  A recalling client waits about this long."""
@@ -61,7 +61,7 @@ A distant reader needs several round trips to ask again.  A reader that polls ev
 _LEASE_NS: Final = int(LEASE_S * 1e9)
 
 
-class Tenure:
+class LeaseLifecycle:
     """The state of a mount's current lease, if it has one, and the cached copies that depend on it."""
 
     def __init__(self, context: ClientContext, tag: bytes) -> None:
@@ -131,7 +131,7 @@ class Tenure:
         while self.lease and not self._is_idle():
             # Do not renew the lease while a reader waits for a flush.  The reader assumes a dead holder once a lease
             # period has passed since its request.
-            if row.stage is not Stage.ASKED:
+            if row.stage is not WriteBackStage.ASKED:
                 self._renew(asked, asked_ns)
             yield Pause(CHECK_S)
             asked, asked_ns = context.now(), context.wall_ns()
@@ -163,7 +163,7 @@ class Tenure:
         self._context.counters["heartbeats"] += 1
         call = replace(self._call(HEARTBEAT, lease), credentials=credentials, version=HEARTBEATS)
         row: LeaseRow = yield from self._update(call)
-        if self.owed and (row.stage is Stage.ASKED or row.state == LeaseState.RECALLED):
+        if self.owed and (row.stage is WriteBackStage.ASKED or row.state == LeaseState.RECALLED):
             now = self._context.now()  # No client can have been waiting since before the last renewal.
             extended_s = min(now - self._checked - LEASE_S / 2, EXTENSION_MAX_S)
             self._backoff_until = max(self._backoff_until, now + extended_s / PATIENCE_SHARE)
@@ -181,10 +181,10 @@ class Tenure:
 
     def is_asked(self) -> bool:
         """Return whether a reader is waiting for the write-back queue to be flushed."""
-        return self._row.stage is Stage.ASKED
+        return self._row.stage is WriteBackStage.ASKED
 
     def wants_step(self, is_flushed: bool) -> bool:
-        """Return whether the holder should move its lease to the next stage (see ``Stage``).
+        """Return whether the holder should move its lease to the next stage (see ``WriteBackStage``).
 
         The stages are a cycle: queuing updates, flushing for a reader, and writing through.  While disks are full the
         holder moves to write-through by itself: nothing is queued anyway, and readers may soon be unable to request a
@@ -193,9 +193,9 @@ class Tenure:
         if not self.lease or not writes_back(self.lease):
             return False
         stage, is_short = self._row.stage, self._context.shortage.prevents_growth(self._context.rpc.here)
-        if stage is Stage.THROUGH:
+        if stage is WriteBackStage.THROUGH:
             return self.written_through >= self._through and not is_short and self._context.now() >= self._backoff_until
-        return is_flushed if stage is Stage.ASKED else is_short
+        return is_flushed if stage is WriteBackStage.ASKED else is_short
 
     def step(self) -> Running:
         """Move the lease one stage on in the cycle of queuing, flushing and write-through.  If that fails, it ends."""
@@ -214,12 +214,12 @@ class Tenure:
         if row.steps <= self._row.steps:
             return
         self._row, now = row, self._context.now()
-        if row.stage is Stage.ASKED:
+        if row.stage is WriteBackStage.ASKED:
             self._context.counters["flushes for readers"] += 1
             is_at_once = now < self.queues_from + AT_ONCE_S + 2 * self.opening_s
             self._through = min(THROUGH_MAX, 2 * self._through) if is_at_once else THROUGH_FIRST
             self.written_through = 0
-        self.queues_from = now + 1.1 * THROUGH_S if row.stage is Stage.QUEUING else inf
+        self.queues_from = now + 1.1 * THROUGH_S if row.stage is WriteBackStage.QUEUING else inf
 
     def _renew(self, asked: float, asked_ns: int) -> None:
         """Extend the lease from the time at which its check was sent, since the answer may predate a recall."""

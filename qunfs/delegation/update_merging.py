@@ -8,9 +8,9 @@ from typing import Final
 
 import msgpack
 
-from qunfs.delegation.backlog import Entry
 from qunfs.delegation.conflicts import with_packed_argument
-from qunfs.delegation.copies import Copies
+from qunfs.delegation.object_copies import Copies
+from qunfs.delegation.write_back_queue import Entry
 from qunfs.objects.attributes import Changes, parse_changes
 from qunfs.objects.ids import type_of
 from qunfs.objects.naming import CREATE
@@ -18,7 +18,7 @@ from qunfs.objects.state import ATTRIBUTES_ROW, DIRECTORY_ROW, Attributes, unpac
 from qunfs.protocol.client.update import AHEAD_MAX_NS
 from qunfs.protocol.model.operation import TYPE_KEY, Operation, Registry
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocols import protocol_of
+from qunfs.protocol.model.protocol_numbers import protocol_of
 from qunfs.protocol.replica.execution import run_method
 from qunfs.protocol.store.interface import NO_ROWS, Overlay
 

@@ -1,6 +1,7 @@
 """Network drivers that run the protocol clients, which do no I/O themselves, under trio.
 
-Read ``base`` first.  Its ``Driver`` keeps the connections to the servers, runs the timers, and reloads cluster.toml.
+Read ``base`` first.  Its ``ClientNetworkDriver`` keeps the connections to the servers, runs the timers, and reloads
+cluster.toml.
 
 * ``client`` has ``QuClient`` and ``open_client``, for queries and updates.
 * ``holder`` has ``LeaseHoldingClient``, a ``QuClient`` with delegations and write-back for mounts.

@@ -20,7 +20,7 @@ import trio
 
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import Client as Principal
-from qunfs.cluster.successor import renewed_servers
+from qunfs.cluster.reload_check import renewed_servers
 from qunfs.cluster.watcher import LOOK_S, ConfigWatcher
 from qunfs.compat.old_names import attributes_of
 from qunfs.driver import busy_polling
@@ -102,7 +102,7 @@ class ClientStateMachine(Protocol):
 M = TypeVar("M", bound=ClientStateMachine)
 
 
-class Driver(ABC, Generic[M]):
+class ClientNetworkDriver(ABC, Generic[M]):
     """One client's connections to the first ``servers`` servers of a cluster.  A subclass adds the operations."""
 
     _noun = "server"

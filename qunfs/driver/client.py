@@ -11,21 +11,21 @@ from typing import Any, Final, cast
 import trio
 
 from qunfs.cluster import FILE_NAME, Cluster
-from qunfs.driver.base import Driver, log
+from qunfs.driver.base import ClientNetworkDriver, log
 from qunfs.driver.observing import CompletedOperation, Observer, tell
 from qunfs.driver.wall_clock import WALL
 from qunfs.net.connection import Connection
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
-from qunfs.protocol.client.passes import View
-from qunfs.protocol.client.recheck import KeptAnswer
+from qunfs.protocol.client.lease_exemptions import View
+from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.errors import Moved
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.messages import Chore, Reply, StatusQuery, StatusReply
 from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Credentials, Registry
-from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
+from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of
 
 REASONS_SHOWN: Final = 5
@@ -37,7 +37,7 @@ _FASTEST_KEPT_S: Final = 600.0
 """How long the fastest query time is remembered.  It outlasts most load bursts, but a client may change networks."""
 
 
-class QuClient(Driver[Client]):
+class QuClient(ClientNetworkDriver[Client]):
     """A client that sends queries and updates to the replicas.  Implements QueryUpdate.
 
     Create one with :func:`open_client` under trio.
@@ -93,7 +93,7 @@ class QuClient(Driver[Client]):
             self._fastest_s, self._fastest_until = now - began, now + _FASTEST_KEPT_S
         return answers
 
-    async def recheck(self, kept: Sequence[KeptAnswer]) -> tuple[list[KeptAnswer], set[int]]:
+    async def recheck(self, kept: Sequence[CachedAnswer]) -> tuple[list[CachedAnswer], set[int]]:
         """Revalidate cached answers.  Return the current answers, and the objects that need an ordinary query.
 
         Raises the same exceptions as :meth:`query`.

@@ -9,8 +9,8 @@ from typing import Any, Final, cast
 import trio
 
 from qunfs.compat.old_names import attributes_of
-from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Holder, Mode
+from qunfs.delegation.write_back_queue import Backlog
 from qunfs.driver.client import QuClient
 from qunfs.driver.observing import CompletedOperation, tell
 from qunfs.driver.wall_clock import WALL

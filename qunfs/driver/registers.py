@@ -8,8 +8,8 @@ from typing import Final
 import trio
 
 from qunfs.cluster import Cluster
-from qunfs.cluster.signatures import Signatures
-from qunfs.driver.base import Driver, log
+from qunfs.cluster.signatures import ClientSignatures
+from qunfs.driver.base import ClientNetworkDriver, log
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.registers.client import RegisterClient, Unsettled
 from qunfs.registers.messages import READ_ONLY, REFUSALS
@@ -22,7 +22,7 @@ FLUSH_S: Final = 5.0
 _FLUSH_POLL_S: Final = 0.001
 
 
-class Registers(Driver[RegisterClient]):
+class Registers(ClientNetworkDriver[RegisterClient]):
     """A client for registers: named, replicated values that can be read and written.  Tasks may share it.
 
     It uses one protocol variant.  Create one with :func:`open_registers`.
@@ -36,7 +36,7 @@ class Registers(Driver[RegisterClient]):
             )
         principal = cluster.client(name)
         self.variant: Final = variant
-        self.signatures: Final = Signatures(cluster, principal.name)
+        self.signatures: Final = ClientSignatures(cluster, principal.name)
         super().__init__(
             cluster, principal, RegisterClient(variant, principal.index, self.signatures, buffers), variant.n
         )

@@ -15,10 +15,10 @@ from typing import Final
 import trio
 
 from qunfs.dump.copy import DIRECTORIES, MISCOUNTED, NAMELESS, NamespaceCopy
-from qunfs.dump.reading import Reader
+from qunfs.dump.reading import MetadataWalk
 from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.protocol.model.quorum import QuorumSystem
-from qunfs.scan.namespace_database import State
+from qunfs.scan.namespace_database import ReadState
 from qunfs.scan.object_lists import Census, Replicas
 
 ROUNDS_MAX: Final = 8
@@ -34,7 +34,7 @@ class ConsistentReader:
         replicas: Replicas,
         quorums: QuorumSystem,
         copy: NamespaceCopy,
-        reader: Reader,
+        reader: MetadataWalk,
         on_progress: Callable[[str], None],
     ) -> None:
         self._copy, self._reader = copy, reader
@@ -87,7 +87,7 @@ class ConsistentReader:
         await reader.refresh(NAMELESS, MISCOUNTED)  # Most of these objects have simply been removed by now.
         await self._follow_names()
         # These directories were created after the ids of all objects were listed.
-        for where, name, _ in copy.names_of(State.PUT_OFF):
+        for where, name, _ in copy.names_of(ReadState.PUT_OFF):
             copy.rebind(where, name, None)
         copy.excuse()
 

@@ -18,7 +18,7 @@ from qunfs.objects.directory import is_dot, parse_name
 from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id
 from qunfs.objects.invocation import Refusal
 from qunfs.objects.state import DIRECTORY_BYTES, Attributes, DirectoryHeader, Entry
-from qunfs.scan.namespace_database import ScanDatabase, State, signed
+from qunfs.scan.namespace_database import ReadState, ScanDatabase, signed
 
 __getattr__ = attributes_of(__name__)
 
@@ -107,23 +107,25 @@ class NamespaceCopy(ScanDatabase):
             new = [obj for obj, _ in found if obj != ROOT and not self.rows("SELECT 1 FROM listed WHERE id = ?", obj)]
             put_off = set(new[NEW_DIRECTORIES_MAX - self._entered :])
             self._entered += len(new) - len(put_off)
-            self._db.executemany("UPDATE object SET state = ? WHERE id = ?", [(State.PUT_OFF, obj) for obj in put_off])
+            self._db.executemany(
+                "UPDATE object SET state = ? WHERE id = ?", [(ReadState.PUT_OFF, obj) for obj in put_off]
+            )
             if len(put_off) < len(found):
                 return [pair for pair in found if pair[0] not in put_off]
         return found
 
     def has_put_off(self) -> bool:
         """Return whether any directory has been deferred to the next pass."""
-        return self._entered >= NEW_DIRECTORIES_MAX and bool(self.names_of(State.PUT_OFF))
+        return self._entered >= NEW_DIRECTORIES_MAX and bool(self.names_of(ReadState.PUT_OFF))
 
     def next_reading(self) -> None:
         """Start the next pass, and queue the deferred directories for reading."""
         self.reading, self._entered = self.reading + 1, 0
-        self._db.execute("UPDATE object SET state = 0 WHERE state = ?", (State.PUT_OFF,))
+        self._db.execute("UPDATE object SET state = 0 WHERE state = ?", (ReadState.PUT_OFF,))
 
     # ---- recording objects
 
-    def settle(self, obj: int, state: State) -> None:
+    def settle(self, obj: int, state: ReadState) -> None:
         """Record that an object is absent or unreadable, and discard its metadata."""
         super().settle(obj, state)
         self._set_row(obj, None)
@@ -224,7 +226,7 @@ class NamespaceCopy(ScanDatabase):
 
     # ---- inconsistencies
 
-    def names_of(self, state: State) -> list[tuple[int, bytes, int]]:
+    def names_of(self, state: ReadState) -> list[tuple[int, bytes, int]]:
         """Return directory, name and id of each entry whose object is in this state."""
         return self.rows(_NAMES_OF, state)
 

@@ -57,7 +57,7 @@ class Header(NamedTuple):
     """Fingerprint of the key for the replicated contents.  None if there are none, and in dumps of earlier releases."""
 
 
-class Item(NamedTuple):
+class ObjectMetadata(NamedTuple):
     """An object's metadata: attributes, symlink target or root hash of its contents, and extended attributes."""
 
     attributes: Attributes
@@ -74,10 +74,10 @@ class Directory(NamedTuple):
     obj: int
     parent: int
     next_cookie: int
-    item: Item
+    item: ObjectMetadata
 
 
-class Name(NamedTuple):
+class EntryLine(NamedTuple):
     """The line for a directory entry.  A non-directory's first entry also carries its metadata in ``item``."""
 
     where: int
@@ -85,10 +85,10 @@ class Name(NamedTuple):
     cookie: int
     obj: int
     type: int
-    item: Item | None
+    item: ObjectMetadata | None
 
 
-class End(NamedTuple):
+class TrailerLine(NamedTuple):
     """The last line of a dump.  ``sha256`` is the checksum of all preceding bytes."""
 
     directories: int
@@ -105,7 +105,7 @@ def as_argument(attributes: Attributes) -> tuple[object, ...]:
     return (*numbers, a.atime, a.mtime, a.ctime, a.store, a.generation, *([a.holes] if a.holes else []))
 
 
-Line = Header | Directory | Name | End
+Line = Header | Directory | EntryLine | TrailerLine
 
 
 # ---- to JSON
@@ -118,7 +118,7 @@ def pack_line(line: Line) -> bytes:
 
 
 def _fields(line: Line) -> dict[str, Any]:
-    if isinstance(line, Name):
+    if isinstance(line, EntryLine):
         bound = {
             "in": _id(line.where),
             "name": _text(line.name),
@@ -136,7 +136,7 @@ def _fields(line: Line) -> dict[str, Any]:
     return {"end": True, **line._asdict()}
 
 
-def _item(item: Item) -> dict[str, Any]:
+def _item(item: ObjectMetadata) -> dict[str, Any]:
     """Return an object's JSON fields, omitting optional fields that are empty."""
     attributes = item.attributes
     found: dict[str, Any] = {"mode": f"{attributes.mode:04o}", "uid": attributes.uid, "gid": attributes.gid}
@@ -269,10 +269,10 @@ def _parse_header(fields: _Fields) -> Header:
     return Header(UUID(fields.take("dump", str)).bytes, made, key)
 
 
-def _parse_end(fields: _Fields) -> End:
+def _parse_end(fields: _Fields) -> TrailerLine:
     fields.take("end", bool)
     directories, files, names = (fields.take(name, int) for name in ("directories", "files", "names"))
-    return End(directories, files, names, fields.take("moment", bool), fields.matching("sha256", _DIGEST)[0])
+    return TrailerLine(directories, files, names, fields.take("moment", bool), fields.matching("sha256", _DIGEST)[0])
 
 
 def _parse_directory(fields: _Fields) -> Directory:
@@ -282,16 +282,16 @@ def _parse_directory(fields: _Fields) -> Directory:
     return Directory(obj, parent, next_cookie, _parse_item(fields, obj, ftype3.NF3DIR, 2))
 
 
-def _parse_name(fields: _Fields) -> Name:
+def _parse_name(fields: _Fields) -> EntryLine:
     where, name, obj = fields.id("in"), parse_name(fields.text("name")), fields.id("id")
     kind, cookie = TYPES.get(fields.take("type", str)), fields.take("cookie", int)
     if kind is None or is_dot(name) or is_directory(obj) != (kind is ftype3.NF3DIR) or not 0 < cookie < COOKIE_MAX:
         raise InvalidLine("invalid directory entry")
     item = _parse_item(fields, obj, kind, fields.take("links", int)) if "links" in fields else None
-    return Name(where, name, cookie, obj, kind, item)
+    return EntryLine(where, name, cookie, obj, kind, item)
 
 
-def _parse_item(fields: _Fields, obj: int, kind: ftype3, links: int) -> Item:
+def _parse_item(fields: _Fields, obj: int, kind: ftype3, links: int) -> ObjectMetadata:
     mode, uid, gid = int(fields.matching("mode", _MODE)[0], 8), fields.take("uid", int), fields.take("gid", int)
     size, store, generation, holes, device, target = 0, b"", 0, 0, [0, 0], b""
     if kind is ftype3.NF3REG:
@@ -311,4 +311,4 @@ def _parse_item(fields: _Fields, obj: int, kind: ftype3, links: int) -> Item:
     xattrs = tuple([(_bytes(name), _bytes(value)) for name, value in fields.take("xattrs", list, [])])
     major, minor = device
     numbers = (int(kind), mode, links, uid, gid, size, major, minor, *times, store, generation, holes)
-    return Item(parse_attributes(obj, numbers, target), target, xattrs)
+    return ObjectMetadata(parse_attributes(obj, numbers, target), target, xattrs)

@@ -14,7 +14,16 @@ from typing import Any, BinaryIO, Final
 
 import trio
 
-from qunfs.dump.lines import Directory, End, Header, InvalidLine, Item, Name, as_argument, parse_line
+from qunfs.dump.lines import (
+    Directory,
+    EntryLine,
+    Header,
+    InvalidLine,
+    ObjectMetadata,
+    TrailerLine,
+    as_argument,
+    parse_line,
+)
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.objects.codes import REPLICATED
@@ -75,7 +84,7 @@ async def lines_from(file: BinaryIO) -> AsyncGenerator[bytes, None]:
             return
 
 
-def verify(lines: Iterable[bytes], key_fingerprint: bytes | None = None) -> End:
+def verify(lines: Iterable[bytes], key_fingerprint: bytes | None = None) -> TrailerLine:
     """Verify a dump's header and checksum, and return its last line, which has the object counts.
 
     Raise LocalError if the dump is incomplete or damaged, or needs a different contents key.
@@ -92,7 +101,7 @@ def verify(lines: Iterable[bytes], key_fingerprint: bytes | None = None) -> End:
         end = parse_line(before)
     except InvalidLine:
         end = None
-    if not isinstance(end, End) or not before.endswith(b"\n"):
+    if not isinstance(end, TrailerLine) or not before.endswith(b"\n"):
         raise LocalError("this dump was cut off before its last line: get a complete copy")
     if end.sha256 != digest.hexdigest():
         raise LocalError("this dump is damaged (checksum mismatch): get another copy")
@@ -178,7 +187,7 @@ class Load:
         """Ids of objects that already exist in part at the replicas."""
         self.directories = self.files = self.names = self.replicated = 0
 
-    async def run(self, file: BinaryIO) -> End:
+    async def run(self, file: BinaryIO) -> TrailerLine:
         """Load a dump from a file, and return its last line.  Raise LocalError on failure, naming any invalid line."""
         digest, number, end = sha256(), 0, None
         async with trio.open_nursery() as nursery:
@@ -204,7 +213,7 @@ class Load:
         await self._finish(self._open, alone=True)  # Write the root directory, now that all else is stored.
         return end
 
-    async def _take(self, number: int, line: bytes, digest: Callable[[], str]) -> End | None:
+    async def _take(self, number: int, line: bytes, digest: Callable[[], str]) -> TrailerLine | None:
         """Process one line.  Return it parsed if it is the dump's last line, and None otherwise."""
         if not line.endswith(b"\n"):
             raise InvalidLine("the line is cut off")
@@ -219,16 +228,16 @@ class Load:
                 await self._finish(self._open)
             self._open = _OpenDirectory(parsed)
             self.directories += 1
-        elif isinstance(parsed, Name):
+        elif isinstance(parsed, EntryLine):
             await self._take_name(parsed)
-        elif isinstance(parsed, End):
+        elif isinstance(parsed, TrailerLine):
             self._expect(parsed, digest())
             return parsed
         else:
             raise InvalidLine("a second header line")
         return None
 
-    def _expect(self, end: End, digest: str) -> None:
+    def _expect(self, end: TrailerLine, digest: str) -> None:
         """Raise ``InvalidLine`` unless the last line's checksum and counts match, and the root directory came last."""
         if end.sha256 != digest:
             raise InvalidLine("the checksum does not match the preceding lines")
@@ -255,7 +264,7 @@ class Load:
         if status is not nfsstat3.NFS3_OK:
             raise LocalError(f"the replicas refuse to start the load: {status.name}")
 
-    async def _take_name(self, parsed: Name) -> None:
+    async def _take_name(self, parsed: EntryLine) -> None:
         now = self._open
         if now is None or parsed.where != now.line.obj:
             raise InvalidLine("an entry does not belong to the preceding directory")
@@ -281,7 +290,7 @@ class Load:
         await self._put(line.obj, line.item, line.parent, line.next_cookie, tuple(now.entries), alone)
 
     async def _put(
-        self, obj: int, item: Item, parent: int, next_cookie: int, entries: Any, alone: bool = False
+        self, obj: int, item: ObjectMetadata, parent: int, next_cookie: int, entries: Any, alone: bool = False
     ) -> None:
         """Queue an object, or what remains of it, in the batch for its quorum.  With ``alone``, send it at once.
 

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 import trio
 
+from qunfs.compat.old_names import attributes_of
 from qunfs.dump.copy import EVERYTHING, NamespaceCopy
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
@@ -18,8 +19,10 @@ from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import Entry
 from qunfs.protocol.model.operation import QueryUpdate
-from qunfs.scan.namespace_database import State
+from qunfs.scan.namespace_database import ReadState
 from qunfs.scan.walk import SUPERUSER, Walk, attributes_in, replies
+
+__getattr__ = attributes_of(__name__)
 
 _TOGETHER: Final = 256
 """Maximum number of queries in one message, equal to Limits.queries_per_message_max."""
@@ -39,7 +42,7 @@ class _PendingValue(NamedTuple):
     method: str = "attr.getxattr"
 
 
-class Reader(Walk):
+class MetadataWalk(Walk):
     """A tree walk that also reads extended attributes, symlink targets and root hashes into a ``NamespaceCopy``."""
 
     def __init__(self, core: QueryUpdate, copy: NamespaceCopy, n: int, on_progress: Callable[[str], None]) -> None:
@@ -71,7 +74,7 @@ class Reader(Walk):
             attributes = None if reply is None else attributes_in(reply, obj)
             if reply is None or attributes is None:
                 absent = reply is not None and reply.status is nfsstat3.NFS3ERR_STALE
-                self._copy.settle(obj, State.ABSENT if absent else State.UNREADABLE)
+                self._copy.settle(obj, ReadState.ABSENT if absent else ReadState.UNREADABLE)
                 continue
             take(obj, attributes)
             if attributes.type is ftype3.NF3LNK:
@@ -92,9 +95,9 @@ class Reader(Walk):
         for one, reply in zip(wanted, await replies(self._core, calls), strict=True):
             attributes = None if reply is None else attributes_in(reply, one.obj)
             if reply is None:
-                self._copy.settle(one.obj, State.UNREADABLE)
+                self._copy.settle(one.obj, ReadState.UNREADABLE)
             elif attributes is None:  # The object has been removed meanwhile.
-                self._copy.settle(one.obj, State.ABSENT)
+                self._copy.settle(one.obj, ReadState.ABSENT)
             elif attributes.ctime != one.ctime:
                 self._copy.doubt(one.obj)
             if reply is None or not reply.ok:
@@ -128,7 +131,7 @@ class Reader(Walk):
 
     async def follow_names(self) -> bool:
         """Repeat the lookup of each name whose object is gone.  Return whether any now refers to another object."""
-        names, has_moved_on = self._copy.names_of(State.ABSENT), False
+        names, has_moved_on = self._copy.names_of(ReadState.ABSENT), False
         for start in range(0, len(names), _TOGETHER):
             some = names[start : start + _TOGETHER]
             calls = [query_call(SUPERUSER, "dir.find", where, name) for where, name, _ in some]

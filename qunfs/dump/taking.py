@@ -13,12 +13,12 @@ import trio
 from qunfs.dump.consistent_read import ConsistentReader
 from qunfs.dump.copy import NamespaceCopy
 from qunfs.dump.lines import Header
-from qunfs.dump.reading import Reader
+from qunfs.dump.reading import MetadataWalk
 from qunfs.dump.writing import DumpStats, Writer
-from qunfs.mirror.namespace import Client, Mirror
-from qunfs.protocol.model.news import ID_BYTES
+from qunfs.mirror.namespace import Mirror, MirrorClient
+from qunfs.protocol.model.change_feed_pages import ID_BYTES
 from qunfs.protocol.model.operation import QueryUpdate
-from qunfs.protocol.model.protocols import FIRST, MIRRORS
+from qunfs.protocol.model.protocol_numbers import FIRST, MIRRORS
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.scan.object_lists import Replicas
 
@@ -44,10 +44,10 @@ class Dump:
         with NamespaceCopy(self.quorums.n) as copy:
             if self.protocol >= MIRRORS:
                 with closing(Mirror(self.quorums, self.on_progress)) as mirror:
-                    moment = await mirror.update(cast(Client, self.core), self.still_s)
+                    moment = await mirror.update(cast(MirrorClient, self.core), self.still_s)
                     litter, set_aside = dict[int, int](), await fill_copy(copy, mirror, keeps_nameless=not moment)
             else:
-                reader = Reader(self.core, copy, self.quorums.n, self.on_progress)
+                reader = MetadataWalk(self.core, copy, self.quorums.n, self.on_progress)
                 settling = ConsistentReader(self.core, self.replicas, self.quorums, copy, reader, self.on_progress)
                 moment = await settling.run(self.still_s)
                 litter, set_aside = settling.litter, settling.set_aside

@@ -13,7 +13,7 @@ import trio
 
 from qunfs.compat.old_names import attributes_of
 from qunfs.dump.copy import NamespaceCopy
-from qunfs.dump.lines import Directory, End, Header, Item, Line, Name, as_argument, pack_line
+from qunfs.dump.lines import Directory, EntryLine, Header, Line, ObjectMetadata, TrailerLine, as_argument, pack_line
 from qunfs.objects.codes import COOKIE_MAX, LINK_MAX, XATTRS_BYTES_MAX, ftype3
 from qunfs.objects.dump_loading import parse_attributes
 from qunfs.objects.ids import ROOT, is_directory
@@ -58,7 +58,7 @@ class DumpStats:
 
 
 class LineGenerator:
-    """A converter from a copy of a namespace to the ``Directory`` and ``Name`` lines of a dump."""
+    """A converter from a copy of a namespace to the ``Directory`` and ``EntryLine`` lines of a dump."""
 
     def __init__(
         self, copy: NamespaceCopy, put: Callable[[Line], None], on_progress: Callable[[str], None], moment: bool
@@ -107,7 +107,7 @@ class LineGenerator:
             self.written.mended += 1
             return Attributes(_DIRECTORY, 0o700, 2, 0, 0, DIRECTORY_BYTES, (0, 0), 0, 0, 0, b"", 0)
 
-    def _names(self, where: int) -> Iterator[Name]:
+    def _names(self, where: int) -> Iterator[EntryLine]:
         """Yield a directory's entries in cookie order, reassigning duplicate cookies."""
         before = FIRST_COOKIE - 1
         for name, obj, kind, cookie, row, target, *kept, is_doubted, links in self._copy.each(_NAMES, where):
@@ -130,22 +130,22 @@ class LineGenerator:
         try:
             attributes = unpack_attributes(row)
             if is_directory(obj):
-                return Name(where, name, cookie, obj, _DIRECTORY, None)
+                return EntryLine(where, name, cookie, obj, _DIRECTORY, None)
             attributes.nlink = min(links, LINK_MAX)
             parse_attributes(obj, as_argument(attributes), target)
         except (Refusal, ValueError, TypeError):
             return None
         if links > 1 and (number := self._copy.meet(obj)) > 1:
-            return Name(where, name, cookie, obj, attributes.type, None) if number <= LINK_MAX else None
+            return EntryLine(where, name, cookie, obj, attributes.type, None) if number <= LINK_MAX else None
         self.written.files += 1
-        return Name(where, name, cookie, obj, attributes.type, self._item(obj, attributes, target))
+        return EntryLine(where, name, cookie, obj, attributes.type, self._item(obj, attributes, target))
 
-    def _item(self, obj: int, attributes: Attributes, target: bytes) -> Item:
+    def _item(self, obj: int, attributes: Attributes, target: bytes) -> ObjectMetadata:
         xattrs = self._copy.rows("SELECT name, value FROM xattr WHERE id = ? ORDER BY name", obj)
         while sum(len(xattr_key(name)) + len(value) for name, value in xattrs) > XATTRS_BYTES_MAX:
             xattrs.pop()  # Values read at different times can add up to more than an object's limit.
             self.written.left_out += 1
-        return Item(attributes, target, tuple(xattrs))
+        return ObjectMetadata(attributes, target, tuple(xattrs))
 
 
 class Writer:
@@ -160,7 +160,7 @@ class Writer:
         """Write the whole dump.  Raises OSError, and LocalError if the root directory is unreadable."""
         self._put(header)
         done = await self._lines.give()
-        self._put(End(done.directories, done.files, done.names, done.moment, self._digest.hexdigest()))
+        self._put(TrailerLine(done.directories, done.files, done.names, done.moment, self._digest.hexdigest()))
         return done
 
     def _put(self, line: Line) -> None:

@@ -4,9 +4,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from qunfs.fsck.checks import suspicions
 from qunfs.fsck.confirming import SecondWalk, confirmed
 from qunfs.fsck.contents import ContentsCheck
+from qunfs.fsck.fault_detection import suspicions
 from qunfs.fsck.findings import FINDINGS_MAX, Fault, Kind, Report
 from qunfs.fsck.repairing import Repairs
 from qunfs.nfs.service import MetadataService

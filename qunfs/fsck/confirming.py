@@ -9,7 +9,7 @@ contain any name, so no missing name is confirmed while one exists.
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
-from qunfs.fsck.checks import OF_THE_WALK, suspicions
+from qunfs.fsck.fault_detection import OF_THE_WALK, suspicions
 from qunfs.fsck.findings import Fault, Kind
 from qunfs.nfs.calls import Reply, query_call
 from qunfs.objects.ids import ROOT, is_directory, is_valid, type_of

@@ -12,14 +12,14 @@ from qunfs.objects.expired_rows import OUTDATED
 from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.scan.histories import TOGETHER
 from qunfs.scan.lagging import refresh
-from qunfs.scan.object_lists import Listing
+from qunfs.scan.object_lists import NamespaceIds
 from qunfs.scan.walk import SUPERUSER, replies
 
 WORTH_BYTES: Final = 1024
 """Minimum size of expired duplicate-request rows that justifies an update, which itself adds a version and a row."""
 
 
-async def tidy(core: QueryUpdate, listing: Listing, on_progress: Callable[[str], None]) -> int:
+async def tidy(core: QueryUpdate, listing: NamespaceIds, on_progress: Callable[[str], None]) -> int:
     """Update each object that holds enough expired duplicate-request rows, as root.  Return how many there were."""
     ids = listing.present
     untidy: set[int] = set()

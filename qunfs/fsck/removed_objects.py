@@ -19,7 +19,7 @@ from qunfs.objects.revocations import KEPT_NS
 from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, WrongType
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, QueryUpdate
 from qunfs.scan.lagging import refresh
-from qunfs.scan.object_lists import Listing
+from qunfs.scan.object_lists import NamespaceIds
 from qunfs.scan.walk import SUPERUSER, replies
 
 _READ_TOGETHER: Final = 1024
@@ -27,7 +27,7 @@ _AT_ONCE: Final = 16
 """Maximum number of concurrent updates."""
 
 
-async def end_removed(core: QueryUpdate, client: int, listing: Listing, on_progress: Callable[[str], None]) -> int:
+async def end_removed(core: QueryUpdate, client: int, listing: NamespaceIds, on_progress: Callable[[str], None]) -> int:
     """Mark the removed objects in ``listing`` as final, so that they can become tombstones.  Return how many were."""
     absent = listing.absent
     ended = 0

@@ -273,7 +273,7 @@ def require_listable(context: object, directory: int) -> None:
 
 
 def checked(needs: Callable[..., Needs]) -> Callable[[Callable[P, Answer[T]]], Callable[P, Answer[T]]]:
-    """Declare the kernel's permission checks for a handler, and run non-root requests through :class:`NonRootRunner`.
+    """Declare the kernel's permission checks for a handler, for use by :class:`NonRootRequestRunner`.
 
     ``needs`` is called with the handler's arguments, without ``self`` and the request context.
     """
@@ -285,7 +285,7 @@ def checked(needs: Callable[..., Needs]) -> Callable[[Callable[P, Answer[T]]], C
         def as_caller(*args: Any) -> Answer[T]:
             context = args[-1]
             if context.uid and isinstance(context, pyfuse3.RequestContext):
-                return cast(NonRootRunner, args[0].callers).run(body, args[:-1], context, needs)
+                return cast(NonRootRequestRunner, args[0].callers).run(body, args[:-1], context, needs)
             return unchecked(*args)
 
         return cast(Callable[P, Answer[T]], as_caller)
@@ -293,7 +293,7 @@ def checked(needs: Callable[..., Needs]) -> Callable[[Callable[P, Answer[T]]], C
     return decorate
 
 
-class NonRootRunner:
+class NonRootRequestRunner:
     """The runner of requests from non-root users, which accounts for their supplementary groups and capabilities."""
 
     def __init__(self, service: MetadataService, files: FileTable, credentials: CredentialCache) -> None:

@@ -10,7 +10,14 @@ from qunfs.base.bounded_dict import remember
 from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.tree import split
-from qunfs.fuse_client.prefetch import DIRECTORIES_MAX, KEPT_S, LATELY_S, PAGE_BYTES, DirectoryPrefetcher, PageFetcher
+from qunfs.fuse_client.prefetch import (
+    DIRECTORIES_MAX,
+    KEPT_S,
+    LATELY_S,
+    PAGE_BYTES,
+    DirectoryPageFetcher,
+    DirectoryPrefetcher,
+)
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import entryplus3, fattr3
 from qunfs.protocol.model.operation import Credentials
@@ -42,7 +49,7 @@ class SmallFilePrefetcher:
         service: MetadataService,
         inodes: Inodes,
         vault: EncryptedStore,
-        pages: PageFetcher,
+        pages: DirectoryPageFetcher,
         ahead: DirectoryPrefetcher,
     ) -> None:
         self._service, self._inodes, self._vault, self._pages, self._ahead = service, inodes, vault, pages, ahead

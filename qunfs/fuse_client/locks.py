@@ -17,7 +17,7 @@ from qunfs.locks.ranges import END, Kind, Lock
 from qunfs.locks.table import Request
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.vfs.cheap_lock import may_give_up
-from qunfs.vfs.locking import FileLocks
+from qunfs.vfs.lock_coherence import FileLocks
 from qunfs.vfs.open_file import Handle
 
 _WAL_RANGE: Final = (128, 129)

@@ -30,7 +30,7 @@ from qunfs.nfs.types import ftype3, nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.content_store import ContentStore
-from qunfs.vfs.locking import running_locker, seat_of_mount
+from qunfs.vfs.lock_coherence import running_locker, seat_of_mount
 from qunfs.vfs.replication import BlockAccess, replicating
 from qunfs.vfs.root_hashes import outbox_of
 from qunfs.vfs.store_ownership import open_folder

@@ -29,7 +29,7 @@ _IDLE_BYTES_PER_S: Final = 16 * 1024
 """An idle file is polled for ``IDLE_S`` plus one second per this many bytes.  After that, rereading it is cheaper."""
 
 
-class Revalidator:
+class PageCacheRevalidator:
     """The background task that polls the replicas for changes to open files whose pages the kernel has cached."""
 
     def __init__(

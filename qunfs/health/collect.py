@@ -17,16 +17,16 @@ from qunfs.driver.registers import open_registers
 from qunfs.health import direct_queries
 from qunfs.health.probe import run_probe
 from qunfs.health.replicas import CLOSED, SEALED, ClusterStatus, cut_off, what_is_missing
-from qunfs.health.view import BlockServerStatus, ClusterView, ProbeResult, RegisterRecords, ResizeProgress, ResizeStage
+from qunfs.health.view import BlockServerStatus, ClusterView, ProbeResult, PublishedRecords, ResizeProgress, ResizeStage
 from qunfs.host import mounts
 from qunfs.net.tls import TlsIdentity
 from qunfs.objects import REGISTRY
-from qunfs.protocol.client.passes import View
+from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, QunfsError
-from qunfs.protocol.model.protocols import RESIZING
-from qunfs.snapshots.catalog import SKEW_NS, Head, Listing, parse_head_untrusted
+from qunfs.protocol.model.protocol_numbers import RESIZING
+from qunfs.snapshots.catalog import SKEW_NS, CatalogEntry, SnapshotHeader, parse_head_untrusted
 from qunfs.snapshots.schedule import has_never_had_files
-from qunfs.upkeep import garbage_collection, job_records, notices, presence, scrubbing
+from qunfs.upkeep import garbage_collection, job_records, mount_heartbeats, notices, scrubbing
 from qunfs.upkeep.schedule import jobs_on
 
 
@@ -133,7 +133,7 @@ def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> 
     return {server: result(server) for server in range(cluster.n)}
 
 
-async def _inspect_snapshots(view: ClusterView, client: str, listings: list[Listing]) -> None:
+async def _inspect_snapshots(view: ClusterView, client: str, listings: list[CatalogEntry]) -> None:
     """Record in ``view`` whether the newest snapshot is crash-consistent, and whether the namespace was lost.
 
     The namespace counts as lost if the replicas have never had a file, but a snapshot has some.
@@ -141,7 +141,7 @@ async def _inspect_snapshots(view: ClusterView, client: str, listings: list[List
     blocks, seal = BlockClient(view.cluster, client), ContentsCipher(view.cluster.contents_key(client))
     blocks.fail_fast()
 
-    async def head_of(listing: Listing) -> Head | None:
+    async def head_of(listing: CatalogEntry) -> SnapshotHeader | None:
         with suppress(OSError):  # A scrub reports snapshots whose descriptor (head) block is lost.
             return parse_head_untrusted(seal.open((await blocks.get([listing.name]))[0]))
         return None
@@ -160,7 +160,7 @@ async def _inspect_snapshots(view: ClusterView, client: str, listings: list[List
                 return
 
 
-async def _read_records(cluster: Cluster, client: str, seconds: float, found: RegisterRecords, is_check: bool) -> None:
+async def _read_records(cluster: Cluster, client: str, seconds: float, found: PublishedRecords, is_check: bool) -> None:
     """Read into ``found`` the scrub, gc, upkeep and mount records that clients publish in registers on the replicas.
 
     With ``is_check`` (for ``status --check``), skip the mounts, and create the record of each upkeep job that has none,
@@ -170,8 +170,8 @@ async def _read_records(cluster: Cluster, client: str, seconds: float, found: Re
 
     async def read_mounts(name: str) -> None:
         with suppress(QunfsError):
-            listed = await presence.mounts_of(registers, name)
-            found.mounts += [mount for mount in listed if not presence.is_here(cluster, mount)]
+            listed = await mount_heartbeats.mounts_of(registers, name)
+            found.mounts += [mount for mount in listed if not mount_heartbeats.is_here(cluster, mount)]
             unread.remove(name)
 
     async with open_registers(cluster, client=client) as registers, trio.open_nursery() as nursery:
@@ -180,7 +180,7 @@ async def _read_records(cluster: Cluster, client: str, seconds: float, found: Re
             nursery.start_soon(read_mounts, name)
         with suppress(QunfsError):
             if scrub := await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0}):
-                found.scrub = {**scrub, "suspects": presence.suspects_in(scrub, cluster.n)}
+                found.scrub = {**scrub, "suspects": mount_heartbeats.suspects_in(scrub, cluster.n)}
             found.gc = await notices.read(registers, garbage_collection.REGISTER, garbage_collection.NOTICE) or None
             for job in jobs_on(cluster):
                 if (record := await job_records.read(registers, job)) and record.at:

@@ -18,7 +18,7 @@ from qunfs.health.view import ProbeResult
 from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE, RESERVED_MAX, ROOT
-from qunfs.protocol.client.passes import View
+from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError, NoRoom
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 

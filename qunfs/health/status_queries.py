@@ -10,7 +10,7 @@ from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client
 from qunfs.health.replicas import ClusterStatus, clock_warnings
 from qunfs.objects import REGISTRY
-from qunfs.protocol.client.passes import View
+from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
 
 ANSWER_SECONDS_MAX: Final = 3.0

@@ -10,7 +10,7 @@ from qunfs.blocks.names import SEALED_BYTES_MAX
 from qunfs.cluster import Cluster
 from qunfs.health.replicas import ClusterStatus
 from qunfs.host.mounts import MountRecord
-from qunfs.snapshots.catalog import Listing, believed
+from qunfs.snapshots.catalog import CatalogEntry, believed
 from qunfs.upkeep.notices import Notice
 from qunfs.upkeep.schedule import JobRecord
 
@@ -32,7 +32,7 @@ class BlockServerStatus:
 
 
 @dataclass
-class RegisterRecords:
+class PublishedRecords:
     """The scrub, gc, upkeep and mount records that clients publish on the replicas.  Only a client can read them."""
 
     is_complete: bool = False
@@ -85,10 +85,10 @@ class ClusterView:
     killed_mounts: list[tuple[MountRecord, str]] = field(default_factory=list)
     """The killed mounts of this machine, each with the command that unmounts it."""
     has_client_keys: bool = True
-    records: RegisterRecords = field(default_factory=RegisterRecords)
+    records: PublishedRecords = field(default_factory=PublishedRecords)
     resize: ResizeProgress | None = None
     probe: ProbeResult | None = None
-    inconsistent_snapshot: Listing | None = None
+    inconsistent_snapshot: CatalogEntry | None = None
     """The newest snapshot, if it is not crash-consistent."""
     has_lost_namespace: bool = False
 
@@ -97,7 +97,7 @@ class ClusterView:
         """The cluster's configuration.  During a resize, it selects the old or new servers, whichever were queried."""
         return self.status.cluster
 
-    def snapshots(self) -> list[Listing] | None:
+    def snapshots(self) -> list[CatalogEntry] | None:
         """Return the snapshots, oldest first, or None if too few block servers have answered."""
         catalogs = {server: one.catalog for server, one in self.blocks.items() if one.catalog is not None}
         return believed(self.cluster.b, catalogs) if len(catalogs) >= self.cluster.n - self.cluster.t else None

@@ -6,6 +6,6 @@ claim.  A locker that needs a claimed range sends a *recall*, which makes the ho
 locked.  A claim whose holder does not answer is revoked, and :class:`Fence` then fails the writes that were made under
 it.
 
-Read ``locker`` first, then ``keeper``.  The replicas' side is :mod:`qunfs.objects.locks`.  This package has no I/O,
-clock or scheduler of its own, and gets them through the interfaces in ``interfaces``.
+Read ``locker`` first, then ``claim_keeper``.  The replicas' side is :mod:`qunfs.objects.locks`.  This package has no
+I/O, clock or scheduler of its own, and gets them through the interfaces in ``interfaces``.
 """

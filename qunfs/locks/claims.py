@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import msgpack
 
-from qunfs.delegation.copies import split_report
+from qunfs.delegation.object_copies import split_report
 from qunfs.locks.ranges import Span
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import type_of

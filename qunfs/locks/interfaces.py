@@ -25,7 +25,7 @@ class ClockReading(NamedTuple):
 LONG_AGO: Final = ClockReading(-math.inf, 0)
 
 
-class Signal(Protocol):
+class OneShotEvent(Protocol):
     """A one-shot event, which stays set once it is set."""
 
     def set(self) -> None: ...
@@ -34,12 +34,12 @@ class Signal(Protocol):
         """Wait for at most ``seconds``, which may be infinite.  Return whether the signal is set."""
 
 
-class Runtime(Protocol):
+class AsyncRuntime(Protocol):
     """A provider of time, events and tasks.  A task runs until it waits, and tasks are only cancelled all together."""
 
     def now(self) -> ClockReading: ...
 
-    def signal(self) -> Signal: ...
+    def signal(self) -> OneShotEvent: ...
 
     def spawn(self, task: Callable[[], Coroutine[Any, Any, None]]) -> None: ...
 

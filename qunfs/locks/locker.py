@@ -4,10 +4,10 @@ from collections.abc import Callable, Hashable, Sequence
 from itertools import count
 from typing import Final
 
+from qunfs.locks.claim_keeper import ClaimKeeper
 from qunfs.locks.claims import Claim, ClaimClient
 from qunfs.locks.errors import Deadlock, LockLost
-from qunfs.locks.interfaces import FileCache, Runtime
-from qunfs.locks.keeper import ClaimKeeper
+from qunfs.locks.interfaces import AsyncRuntime, FileCache
 from qunfs.locks.locker_state import LockerState
 from qunfs.locks.ranges import Kind, Lock
 from qunfs.locks.recall_mailbox import RELY_S, RecallMailbox
@@ -35,7 +35,7 @@ class Locker:
     def __init__(
         self,
         core: QueryUpdate,
-        runtime: Runtime,
+        runtime: AsyncRuntime,
         cached: FileCache,
         client: int,
         place: bytes,

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from qunfs.locks.claims import Claim, ClaimClient
-from qunfs.locks.interfaces import FileCache, Runtime
+from qunfs.locks.interfaces import AsyncRuntime, FileCache
 from qunfs.locks.ranges import Lock
 from qunfs.locks.recall_mailbox import RecallMailbox
 
@@ -14,7 +14,7 @@ class LockerState:
     """The services, callbacks and flags that a mount's lock manager provides to its per-file tasks."""
 
     claims: ClaimClient
-    runtime: Runtime
+    runtime: AsyncRuntime
     cached: FileCache
     bell: RecallMailbox
     label: str

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from qunfs.locks.claims import ClaimClient
-from qunfs.locks.interfaces import LONG_AGO, ClockReading, Runtime
+from qunfs.locks.interfaces import LONG_AGO, AsyncRuntime, ClockReading
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
 
@@ -27,7 +27,7 @@ class RecallMailbox:
     it advance :attr:`heard`.
     """
 
-    def __init__(self, claims: ClaimClient, runtime: Runtime, rung: Callable[[Sequence[int], bool], None]) -> None:
+    def __init__(self, claims: ClaimClient, runtime: AsyncRuntime, rung: Callable[[Sequence[int], bool], None]) -> None:
         self._claims, self._runtime, self._rung = claims, runtime, rung
         self.heard = LONG_AGO
         """Time before which all notifications have been passed to ``rung``."""

@@ -4,7 +4,7 @@ import math
 from collections.abc import Callable, Iterator
 from dataclasses import KW_ONLY, dataclass, field
 
-from qunfs.locks.interfaces import Signal
+from qunfs.locks.interfaces import OneShotEvent
 from qunfs.locks.ranges import Lock, Span, distinct, including, without
 from qunfs.protocol.model.operation import Credentials
 
@@ -15,7 +15,7 @@ class Request:
 
     lock: Lock
     credentials: Credentials
-    signal: Signal
+    signal: OneShotEvent
     _: KW_ONLY
     waits: bool = False
     offer: bool = False

@@ -7,8 +7,8 @@ from typing import Final
 import trio
 
 from qunfs.base.formatting import named
+from qunfs.protocol.model.change_feed_pages import START, ChangeFeedPage
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.news import START, News
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 from qunfs.scan.throttle import Throttle
 
@@ -19,7 +19,7 @@ _LONGER_MAX: Final = 3
 _PAGES_FREE: Final = 8
 """Pages that a server may send beyond three times a quorum's longest feed.  A liar's feed could be endless."""
 
-Ask = Callable[[int, bytes], Awaitable[News | None]]
+Ask = Callable[[int, bytes], Awaitable[ChangeFeedPage | None]]
 """Function that requests the page after a cursor from a server, and returns None if there is no reply."""
 
 

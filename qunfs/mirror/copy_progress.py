@@ -4,8 +4,8 @@ import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from qunfs.protocol.model.change_feed_pages import ID_BYTES, OBJECT_BYTES
 from qunfs.protocol.model.history import ZERO_TIMESTAMP
-from qunfs.protocol.model.news import ID_BYTES, OBJECT_BYTES
 
 UNCOPIED: Final = ZERO_TIMESTAMP.pack()
 """The initial version, which all servers have of every object.  It stands for "not copied yet"."""

@@ -10,17 +10,17 @@ import trio
 
 from qunfs.mirror.change_feed import ChangeFeedReader
 from qunfs.mirror.copy_progress import UNCOPIED, CopyProgress
-from qunfs.mirror.passes import FIRST, Copier, Page, Position, Source
+from qunfs.mirror.incremental_copy import FIRST, Copier, ObjectPage, Position, ReplicaSource
 from qunfs.objects.codes import REPLICATED, ftype3
 from qunfs.objects.ids import RESERVED_MAX, ROOT, is_directory, is_valid
 from qunfs.objects.resize_methods import READ_NAMESPACE
 from qunfs.objects.state import ATTRIBUTES_ROW, ENTRY_ROWS, VERIFIER_ROW, Attributes, unpack_attributes, unpack_entry
+from qunfs.protocol.model.change_feed_pages import DEAD, HOLD_S, ID_BYTES, OBJECT_BYTES, START, is_same_log
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.lease import leases_in, object_of
-from qunfs.protocol.model.messages import Hold
-from qunfs.protocol.model.news import DEAD, HOLD_S, ID_BYTES, OBJECT_BYTES, START, is_same_log
+from qunfs.protocol.model.messages import UpdatePauseRequest
 from qunfs.protocol.model.operation import FINAL_KEY, Credentials
-from qunfs.protocol.model.protocols import MIRRORS
+from qunfs.protocol.model.protocol_numbers import MIRRORS
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 from qunfs.scan.walk import SUPERUSER
 
@@ -44,7 +44,7 @@ A server that reaches the limit has its feed read from the start in the next run
 """
 
 
-class Client(Source, Protocol):
+class MirrorClient(ReplicaSource, Protocol):
     """The interface that a mirror needs from a client, which must be allowed to act for root."""
 
     async def flush_lease(self, credentials: Credentials, lease: bytes) -> bool:
@@ -103,7 +103,7 @@ class Mirror(Copier):
     def close(self) -> None:
         self._notes.close()
 
-    async def update(self, client: Client, timeout_s: float) -> bool:
+    async def update(self, client: MirrorClient, timeout_s: float) -> bool:
         """Copy all updates that were acknowledged before the call.  Return whether the copy is point-in-time.
 
         After the first pass, keep trying for ``timeout_s`` seconds to reach such a consistent state.
@@ -145,7 +145,7 @@ class Mirror(Copier):
         if self._db.execute("SELECT 1 FROM span LIMIT 1").fetchall():
             self._db.executemany(_TOUCH, [(key,) for key in keys])
 
-    async def _flush_holders(self, client: Client) -> None:
+    async def _flush_holders(self, client: MirrorClient) -> None:
         """Make the holders of write-back leases flush their queued updates, and forget the leases that have ended."""
 
         async def flush(lease: bytes) -> None:
@@ -156,7 +156,7 @@ class Mirror(Copier):
             for lease in self._leases.values():
                 nursery.start_soon(flush, lease)
 
-    async def _catch_up(self, client: Client) -> bool:
+    async def _catch_up(self, client: MirrorClient) -> bool:
         """Repeat copy passes while they find fewer and fewer changes.  Return whether the last pass found none."""
         before = math.inf
         for _ in range(_PASSES_MAX):
@@ -165,19 +165,19 @@ class Mirror(Copier):
             before = changed
         return not changed
 
-    async def _finish_in_hold(self, client: Client) -> bool:
+    async def _finish_in_hold(self, client: MirrorClient) -> bool:
         """Run passes while the replicas briefly pause updates.  Return whether the last pass found no change.
 
         The result is correct even if the replicas refuse to pause.
         """
         deadline = trio.current_time() + HOLD_S
-        await self._ask_quorum(client, Hold(True), HOLD_S)
+        await self._ask_quorum(client, UpdatePauseRequest(True), HOLD_S)
         while (changed := await self.one_pass(client)) and trio.current_time() < deadline:
             pass
-        await self._ask_quorum(client, Hold(False), HOLD_S)
+        await self._ask_quorum(client, UpdatePauseRequest(False), HOLD_S)
         return not changed
 
-    async def _listen(self, source: Source, patience_s: float, rests: float) -> None:
+    async def _listen(self, source: ReplicaSource, patience_s: float, rests: float) -> None:
         """Read the change feeds, and empty the mirror unless enough replicas have run continuously since the last pass.
 
         Otherwise all replicas could have been restored to older data, which no feed would show.
@@ -200,15 +200,15 @@ class Mirror(Copier):
     def _is_wanted(self, obj: int) -> bool:
         return is_valid(obj)
 
-    async def _read(self, source: Source, objects: Sequence[int], start: Position = FIRST) -> list[Page]:
+    async def _read(self, source: ReplicaSource, objects: Sequence[int], start: Position = FIRST) -> list[ObjectPage]:
         """Read a page of each object, and record its write-back leases.  Skip known tombstones, as they are slow."""
         reaped = {obj for obj in objects if self._quorums.exceeds_malevolent(self._notes.listers_of(obj, DEAD))}
         pages = await super()._read(source, [obj for obj in objects if obj not in reaped], start)
         for lease in {lease for page in pages for lease in leases_in(page.leases)}:
             self._leases[object_of(lease)] = max(lease, self._leases.get(object_of(lease), b""))
-        return pages + [Page(obj, DEAD, start, None, (), 0) for obj in sorted(reaped)]
+        return pages + [ObjectPage(obj, DEAD, start, None, (), 0) for obj in sorted(reaped)]
 
-    async def _write(self, pages: Sequence[Page]) -> None:
+    async def _write(self, pages: Sequence[ObjectPage]) -> None:
         written, deleted = list[tuple[bytes, bytes]](), list[bytes]()
         for page in pages:
             prefix = page.obj.to_bytes(ID_BYTES)

@@ -21,7 +21,7 @@ from qunfs.net.frames import FrameDecoder, frame_header
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel
 from qunfs.net.version_negotiation import greeted_untrusted, greeting
 from qunfs.protocol.model.errors import MalformedMessage
-from qunfs.protocol.model.protocols import PROTOCOL
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 
 GREETING: Final = greeting(PROTOCOL, False)
 """The accepting side's first frame over TCP, once the cluster has finished upgrading to this release."""

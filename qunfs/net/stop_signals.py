@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from qunfs.net.reactor import Reactor
 
 
-class Stopping:
+class StopSignals:
     """A record of received stop and reload signals, for a main loop to check."""
 
     def __init__(self) -> None:

@@ -14,7 +14,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 from qunfs.net.version_negotiation import PeerVersions, caller_untrusted, name_to_call
 from qunfs.protocol.model.errors import LocalError, MalformedMessage
-from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
+from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 
 _READ_BYTES: Final = 16 * 1024
 """Maximum plaintext of one TLS record (RFC 8446 section 5.1).  SSL_read never returns more at once."""

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from qunfs.base import release
 from qunfs.protocol.model.errors import MalformedMessage
-from qunfs.protocol.model.protocols import OLDEST, PROTOCOL
+from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 
 RELEASE: Final = release.version()
 """The installed qunfs release.  Read once, because the package may be upgraded while the process runs."""

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 import trio
 
+from qunfs.compat.old_names import attributes_of
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.nfsd.exports import Export, Exports
 from qunfs.nfsd.handles import Handles
@@ -22,13 +23,15 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.recent_cache import Recent
 from qunfs.vfs.errors import StatusError
 
+__getattr__ = attributes_of(__name__)
+
 log = logging.getLogger("qunfs.nfs")
 
 GROUPS_KEPT_S: Final = 60.0
 _USERS_KEPT: Final = 4096
 
 
-class Grant(NamedTuple):
+class ExportGrant(NamedTuple):
     """The result of a successful export check: the object, its export, and the mapped user.
 
     The replicas then check the file permissions for that user.
@@ -41,7 +44,7 @@ class Grant(NamedTuple):
     fsid: int
 
 
-class Access:
+class ExportChecker:
     """Per-call enforcement of the export rules.  Methods raise StatusError to refuse a call."""
 
     def __init__(self, exports: Exports, key: bytes) -> None:
@@ -55,7 +58,9 @@ class Access:
         self.handles.add(self.exports.by_path)
         self._ever_exported.update(dict.fromkeys([*self.exports.given, *self._ever_exported.given]))
 
-    async def grant(self, call: RpcCall, handle: bytes, *, to_change: bool = False, or_removed: bool = False) -> Grant:
+    async def grant(
+        self, call: RpcCall, handle: bytes, *, to_change: bool = False, or_removed: bool = False
+    ) -> ExportGrant:
         """Verify a file handle and the caller's access to its export.
 
         ``to_change`` requires a writable export.  ``or_removed`` also accepts an export that has since been removed, so
@@ -70,16 +75,16 @@ class Access:
         credentials = await self.user(call, export)
         if to_change and not export.writable:
             raise StatusError(nfsstat3.NFS3ERR_ROFS)
-        return Grant(obj, credentials, export, root, self.handles.fsid[path])
+        return ExportGrant(obj, credentials, export, root, self.handles.fsid[path])
 
-    def beside(self, grant: Grant, handle: bytes) -> int:
+    def beside(self, grant: ExportGrant, handle: bytes) -> int:
         """Return the object id in a call's second handle, which must belong to the same export as ``grant``."""
         path, root, obj = self.handles.open_untrusted(handle)
         if (path, root) != (grant.export.path, grant.root):
             raise StatusError(nfsstat3.NFS3ERR_XDEV)
         return obj
 
-    def handle(self, grant: Grant, obj: int) -> bytes:
+    def handle(self, grant: ExportGrant, obj: int) -> bytes:
         """Return the file handle of an object that a call has looked up or created."""
         return self.handles.make(grant.export.path, grant.root, obj)
 

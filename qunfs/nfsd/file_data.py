@@ -34,7 +34,7 @@ from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.namespace import Namespace
 from qunfs.vfs.open_file import BaseVersion, Handle, OpenFile
-from qunfs.vfs.replication import Replication
+from qunfs.vfs.replication import RunningBlockAccess
 from qunfs.vfs.write_back import WriteBack
 from qunfs.vfs.write_errors import Range, joined
 
@@ -71,7 +71,7 @@ class FileData:
         service: MetadataService,
         contents: ContentStore,
         gathering: WriteBack | None = None,
-        replication: Replication | None = None,
+        replication: RunningBlockAccess | None = None,
     ) -> None:
         self._service = service
         # Clients do the caching.  This table only serves to tell older attributes from newer ones.

@@ -9,7 +9,7 @@ from qunfs.base.bounded_dict import remember
 from qunfs.compat.old_names import attributes_of
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
-from qunfs.nfsd.access import Access
+from qunfs.nfsd.access import ExportChecker
 from qunfs.nfsd.exports import PATH_BYTES_MAX, joined, names_in
 from qunfs.nfsd.record_marking import DATA_BYTES_MAX
 from qunfs.nfsd.rpc import AUTH_SYS, Address, Program, RpcCall
@@ -46,7 +46,7 @@ class MountProgram:
     Export roots are looked up as ``own``, the server's user, so clients need no search permission above them.
     """
 
-    def __init__(self, service: MetadataService, access: Access, own: Credentials) -> None:
+    def __init__(self, service: MetadataService, access: ExportChecker, own: Credentials) -> None:
         self._service, self._access, self._own = service, access, own
         self._listed: OrderedDict[tuple[Address, bytes], None] = OrderedDict()
         procedures = (self._mnt, self._dump, self._umnt, self._umntall, self._export)

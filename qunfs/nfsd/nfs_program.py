@@ -6,13 +6,13 @@ from typing import Final
 
 from qunfs.locks.errors import LockLost
 from qunfs.nfs.service import MetadataService
-from qunfs.nfsd.access import Access
+from qunfs.nfsd.access import ExportChecker
 from qunfs.nfsd.arrival_times import CallExpired
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.locks.manager import LockManager
 from qunfs.nfsd.name_hints import NameHints
-from qunfs.nfsd.nfs_queries import Queries
-from qunfs.nfsd.nfs_updates import Updates
+from qunfs.nfsd.nfs_queries import QueryProcedures
+from qunfs.nfsd.nfs_updates import UpdateProcedures
 from qunfs.nfsd.record_marking import DATA_BYTES_MAX
 from qunfs.nfsd.reply_cache import ReplyCache
 from qunfs.nfsd.rpc import Procedure, Program, RpcCall
@@ -44,14 +44,19 @@ _LONG_REPLIES: Final[dict[int, Callable[[Reader], int]]] = {
 }
 
 
-def nfs_program(service: MetadataService, access: Access, data: FileData, locks: LockManager | None = None) -> Program:
+def nfs_program(
+    service: MetadataService, access: ExportChecker, data: FileData, locks: LockManager | None = None
+) -> Program:
     """Build the NFS program.
 
     The table lists the procedures in the order of RFC 1813, each with the bytes that follow the status in an error
     reply.
     """
     hints, once = NameHints(), ReplyCache().once
-    queries, updates = Queries(service, access, data, hints, locks), Updates(service, access, data, hints, locks)
+    queries, updates = (
+        QueryProcedures(service, access, data, hints, locks),
+        UpdateProcedures(service, access, data, hints, locks),
+    )
     table: list[tuple[Procedure, bytes]] = [
         (queries.getattr, b""),
         (partial(once, updates.setattr), _NO_WCC),

@@ -2,9 +2,10 @@
 
 from typing import Final
 
+from qunfs.compat.old_names import attributes_of
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ACCESS3_DELETE, ACCESS3_EXTEND, ACCESS3_MODIFY, COOKIE_VERIFIER, fattr3, nfsstat3
-from qunfs.nfsd.access import Access, Grant
+from qunfs.nfsd.access import ExportChecker, ExportGrant
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.locks.manager import LockManager
 from qunfs.nfsd.name_hints import NameHints
@@ -15,6 +16,8 @@ from qunfs.nfsd.xdr import FALSE, TRUE, UNIT, Reader, hyper, linked, opaque, uin
 from qunfs.objects.ids import ROOT
 from qunfs.vfs.errors import StatusError, check
 
+__getattr__ = attributes_of(__name__)
+
 _OK: Final = nfsstat3.NFS3_OK
 _CHANGING: Final = ACCESS3_MODIFY | ACCESS3_EXTEND | ACCESS3_DELETE
 _PAGE_BYTES: Final = 4096
@@ -22,23 +25,23 @@ _DEPTH_MAX: Final = 2048
 """Maximum directory depth below an export's root.  A path of 4096 bytes cannot be deeper."""
 
 
-class Queries:
+class QueryProcedures:
     """Handlers of the read-only NFS procedures.  Each public method is named after its procedure."""
 
     def __init__(
         self,
         service: MetadataService,
-        access: Access,
+        access: ExportChecker,
         data: FileData,
         hints: NameHints,
         locks: LockManager | None = None,
     ) -> None:
         self._service, self._access, self._data, self._hints, self._locks = service, access, data, hints, locks
 
-    def _post_op(self, grant: Grant, attributes: fattr3 | None) -> bytes:
+    def _post_op(self, grant: ExportGrant, attributes: fattr3 | None) -> bytes:
         return pack_post_op(self._data.shown(attributes), grant.fsid)
 
-    def _result(self, grant: Grant, status: nfsstat3, attributes: fattr3 | None, if_ok: bytes = b"") -> bytes:
+    def _result(self, grant: ExportGrant, status: nfsstat3, attributes: fattr3 | None, if_ok: bytes = b"") -> bytes:
         return uint(status) + self._post_op(grant, attributes) + (if_ok if status is _OK else b"")
 
     async def getattr(self, call: RpcCall) -> bytes:
@@ -61,7 +64,7 @@ class Queries:
         both = self._post_op(grant, got.obj_attributes) + self._post_op(grant, got.dir_attributes)
         return uint(_OK) + opaque(self._access.handle(grant, got.object)) + both
 
-    async def _require_within(self, grant: Grant, directory: int) -> None:
+    async def _require_within(self, grant: ExportGrant, directory: int) -> None:
         """Raise StatusError unless a directory is inside the export.
 
         Otherwise ``..`` in a directory that was moved out of an export would lead to the whole file system.
@@ -158,6 +161,6 @@ def _read_position(reader: Reader) -> tuple[bytes, int]:
     return handle, cookie
 
 
-def _entry(grant: Grant, fileid: int, name: bytes, cookie: int) -> bytes:
+def _entry(grant: ExportGrant, fileid: int, name: bytes, cookie: int) -> bytes:
     is_outside = name == b".." and grant.obj == grant.root
     return hyper(grant.root if is_outside else fileid) + opaque(name) + hyper(cookie)

@@ -5,10 +5,11 @@ from enum import IntEnum
 from functools import partial
 from typing import Final
 
+from qunfs.compat.old_names import attributes_of
 from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import NO_CHANGE, CREATE3res, createmode3, ftype3, nfsstat3, sattr3
-from qunfs.nfsd.access import Access, Grant
+from qunfs.nfsd.access import ExportChecker, ExportGrant
 from qunfs.nfsd.arrival_times import CallExpired
 from qunfs.nfsd.file_data import Check, FileData
 from qunfs.nfsd.locks.manager import LockManager
@@ -23,6 +24,8 @@ from qunfs.objects.rename import HIDDEN
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import StatusError
 
+__getattr__ = attributes_of(__name__)
+
 _OK: Final = nfsstat3.NFS3_OK
 _DEVICES: Final = (ftype3.NF3BLK, ftype3.NF3CHR)
 
@@ -35,13 +38,13 @@ class stable_how(IntEnum):
     FILE_SYNC = 2
 
 
-class Updates:
+class UpdateProcedures:
     """Handlers of the modifying NFS procedures.  Each public method is named after its procedure."""
 
     def __init__(
         self,
         service: MetadataService,
-        access: Access,
+        access: ExportChecker,
         data: FileData,
         hints: NameHints,
         locks: LockManager | None = None,
@@ -73,7 +76,7 @@ class Updates:
         """
         return self._service.with_receipt(tag_of(call), WALL.now(), self._check(call))
 
-    async def _grant(self, call: RpcCall, handle: bytes) -> Grant:
+    async def _grant(self, call: RpcCall, handle: bytes) -> ExportGrant:
         grant = await self._access.grant(call, handle, to_change=True)
         if self._locks is not None:
             await self._locks.admit_change(call.peer, grant.credentials.uid, grant.obj, call.arrival, call.uid)
@@ -152,12 +155,12 @@ class Updates:
         return self._made(grant, name, await self._make(grant, name, service.mknod, kind, new, device))
 
     async def _make(
-        self, grant: Grant, name: bytes, procedure: Callable[..., Awaitable[CREATE3res]], *arguments: object
+        self, grant: ExportGrant, name: bytes, procedure: Callable[..., Awaitable[CREATE3res]], *arguments: object
     ) -> CREATE3res:
         make = partial(procedure, grant.credentials, grant.obj, name, *arguments)
         return await self._namespace.make((grant.obj, name), make)
 
-    def _made(self, grant: Grant, name: bytes, made: CREATE3res) -> bytes:
+    def _made(self, grant: ExportGrant, name: bytes, made: CREATE3res) -> bytes:
         result = uint(made.status)
         if made.status is _OK:
             self._hints.saw(grant.obj, name, made.obj)

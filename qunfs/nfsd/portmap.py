@@ -8,9 +8,12 @@ from typing import Final, NamedTuple
 
 import trio
 
+from qunfs.compat.old_names import attributes_of
 from qunfs.nfsd.rpc import Address, Program, RpcCall
 from qunfs.nfsd.rpc_client import NotRun, RpcClient
 from qunfs.nfsd.xdr import FALSE, Reader, linked, opaque, uint, uints
+
+__getattr__ = attributes_of(__name__)
 
 PORTMAP_PORT: Final = 111
 PORTMAP_PROGRAM: Final = 100000
@@ -28,7 +31,7 @@ _PROTOCOLS: Final = {b"tcp": socket.IPPROTO_TCP, b"udp": socket.IPPROTO_UDP}
 _UNIVERSAL: Final = re.compile(rb"(.+)\.([0-9]{1,3})\.([0-9]{1,3})")
 
 
-class Entry(NamedTuple):
+class PortmapEntry(NamedTuple):
     """A portmapper entry: the transport, host and port at which a version of a program is served."""
 
     program: int
@@ -46,9 +49,9 @@ class Entry(NamedTuple):
         return uints(self.program, self.version) + b"".join(map(opaque, texts))
 
 
-def read_entry(reader: Reader) -> Entry:
+def read_entry(reader: Reader) -> PortmapEntry:
     """Decode an ``rpcb`` structure, discarding its owner field."""
-    entry = Entry(reader.uint(), reader.uint(), reader.opaque(_TEXT_BYTES_MAX), *_read_address(reader))
+    entry = PortmapEntry(reader.uint(), reader.uint(), reader.opaque(_TEXT_BYTES_MAX), *_read_address(reader))
     reader.opaque(_TEXT_BYTES_MAX)
     return entry
 
@@ -58,18 +61,18 @@ def _read_address(reader: Reader) -> tuple[bytes, int]:
     return (found[1], int(found[2]) * 256 + int(found[3])) if found else (b"", 0)
 
 
-def entries_of(programs: Sequence[Program], protocol: bytes, host: str, port: int) -> list[Entry]:
+def entries_of(programs: Sequence[Program], protocol: bytes, host: str, port: int) -> list[PortmapEntry]:
     """Return the portmapper entries for the programs that are served on one socket."""
     places = [(protocol + b"6" if ":" in host else protocol, host.encode())]
     if host == "::":
         places.append((protocol, b"0.0.0.0"))
-    return [Entry(one.number, one.version, *place, port) for one in programs for place in places]
+    return [PortmapEntry(one.number, one.version, *place, port) for one in programs for place in places]
 
 
 class Portmapper:
     """A portmapper that only replies to lookups.  It refuses registrations and forwards no calls."""
 
-    def __init__(self, entries: Sequence[Entry], host: str) -> None:
+    def __init__(self, entries: Sequence[PortmapEntry], host: str) -> None:
         old = {SET: _refuse, UNSET: _refuse, GET: self._getport, DUMP: self._dump_ports}
         new = {SET: _refuse, UNSET: _refuse, GET: self._getaddr, DUMP: self._dump_addresses}
         versions = {PORTMAP_V2: old, RPCBIND_V3: new, RPCBIND_V4: new}
@@ -114,7 +117,7 @@ async def ask_for_port(stream: trio.SocketStream, address: Address, program: int
         question = uints(program, version, socket.IPPROTO_TCP, 0)
         port = (await RpcClient(stream, PORTMAP_PROGRAM, PORTMAP_V2).call(GET, question)).uint()
     else:
-        question = Entry(program, version, b"tcp6").encoded()
+        question = PortmapEntry(program, version, b"tcp6").encoded()
         _, port = _read_address(await RpcClient(stream, PORTMAP_PROGRAM, RPCBIND_V3).call(GET, question))
     if not 0 < port < 1 << 16:
         raise NotRun(f"its portmapper does not know program {program}")

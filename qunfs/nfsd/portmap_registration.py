@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from qunfs.nfsd.locks.wire import NLM_PROGRAM, NSM_PROGRAM
-from qunfs.nfsd.portmap import DUMP, PORTMAP_PROGRAM, RPCBIND_V3, SET, UNSET, Entry, read_entry
+from qunfs.nfsd.portmap import DUMP, PORTMAP_PROGRAM, RPCBIND_V3, SET, UNSET, PortmapEntry, read_entry
 from qunfs.nfsd.record_marking import RECORD_BYTES_MAX
 from qunfs.nfsd.rpc_client import FAILURES, NotRun, RpcClient, reason
 from qunfs.protocol.model.errors import LocalError
@@ -23,7 +23,7 @@ _RIVALS: Final = {NLM_PROGRAM: "lock manager (the kernel's lockd?)", NSM_PROGRAM
 
 
 async def keep_registered(
-    entries: Sequence[Entry], task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
+    entries: Sequence[PortmapEntry], task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
     """Register the entries and keep them registered until cancelled, then remove them.
 
@@ -45,7 +45,7 @@ async def keep_registered(
                     await rpcbind.call(UNSET, entry.encoded())
 
 
-async def _register(entries: Sequence[Entry]) -> None:
+async def _register(entries: Sequence[PortmapEntry]) -> None:
     """Add the entries that rpcbind lacks.  Raises LocalError if another server has registered the same programs.
 
     An entry with our address and port counts as ours, even if a killed server left it behind.
@@ -65,7 +65,7 @@ async def _register(entries: Sequence[Entry]) -> None:
 
 
 @contextlib.asynccontextmanager
-async def _rpcbind() -> AsyncIterator[tuple[RpcClient, list[Entry]]]:
+async def _rpcbind() -> AsyncIterator[tuple[RpcClient, list[PortmapEntry]]]:
     """Connect to rpcbind, and yield the RPC client and the current registrations."""
     try:
         with trio.fail_after(_TIMEOUT_S):

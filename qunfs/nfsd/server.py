@@ -10,7 +10,7 @@ from typing import Final
 import trio
 
 from qunfs.nfs.service import MetadataService
-from qunfs.nfsd.access import Access
+from qunfs.nfsd.access import ExportChecker
 from qunfs.nfsd.connections import DEFAULT_BOUNDS, ConnectionLimits, Connections
 from qunfs.nfsd.datagrams import report_destinations, serve_datagrams
 from qunfs.nfsd.file_data import FileData
@@ -19,7 +19,7 @@ from qunfs.nfsd.locks.programs import LockPrograms
 from qunfs.nfsd.mount_program import MountProgram
 from qunfs.nfsd.new_addresses import AddressWatcher
 from qunfs.nfsd.nfs_program import nfs_program
-from qunfs.nfsd.portmap import PORTMAP_PORT, Entry, Portmapper, entries_of
+from qunfs.nfsd.portmap import PORTMAP_PORT, PortmapEntry, Portmapper, entries_of
 from qunfs.nfsd.portmap_registration import keep_registered
 from qunfs.nfsd.rpc import Dispatcher, Program
 from qunfs.protocol.model.errors import LocalError
@@ -49,7 +49,7 @@ class NfsServer:
     def __init__(
         self,
         service: MetadataService,
-        access: Access,
+        access: ExportChecker,
         data: FileData,
         own: Credentials,
         bounds: ConnectionLimits = DEFAULT_BOUNDS,
@@ -97,7 +97,9 @@ class NfsServer:
                 task_status.started()
                 await serve_datagrams(datagrams, Dispatcher(self._lock_programs), self._admits, self._users)
 
-    async def _be_portmapper(self, host: str, entries: list[Entry], *, task_status: trio.TaskStatus[None]) -> None:
+    async def _be_portmapper(
+        self, host: str, entries: list[PortmapEntry], *, task_status: trio.TaskStatus[None]
+    ) -> None:
         """Run the built-in portmapper on TCP and UDP.
 
         It is open to all users, because it reveals only ports, and even root queries it over UDP from an arbitrary

@@ -10,7 +10,7 @@ from qunfs.objects.codes import nfsstat3
 from qunfs.objects.invocation import Invocation, Refusal, query
 from qunfs.objects.permissions import is_superuser
 from qunfs.objects.receipts import spent_bytes
-from qunfs.protocol.replica.duplicates import outdated_bytes
+from qunfs.protocol.replica.duplicate_requests import outdated_bytes
 
 OUTDATED: Final = "fsck.outdated"
 

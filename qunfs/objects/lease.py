@@ -26,7 +26,7 @@ from qunfs.protocol.model.lease import (
     TAKE,
     LeaseRow,
     LeaseState,
-    Stage,
+    WriteBackStage,
     covers,
     next_serial,
     object_of,
@@ -36,7 +36,7 @@ from qunfs.protocol.model.lease import (
 )
 from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocols import HEARTBEATS
+from qunfs.protocol.model.protocol_numbers import HEARTBEATS
 
 TAKEN_BYTES_MAX: Final = 32 * 1024
 """Maximum total size of the rows of an object that is to be delegated, which is about 500 directory entries.
@@ -90,7 +90,7 @@ def step(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFai
     """
     view = _only(views, context, _SERIAL_AND_STEPS)
     row, serial, steps = _row(view), context.argument[0], context.argument[1]
-    is_allowed = row.stage is Stage.QUEUING or object_of(context.lease) == context.objects[0]
+    is_allowed = row.stage is WriteBackStage.QUEUING or object_of(context.lease) == context.objects[0]
     if row.serial != serial or row.steps != steps or row.state != LeaseState.OPEN or row.serial % 2 or not is_allowed:
         return MethodFailed(row.pack())
     return _set(view, row._replace(steps=row.steps + 1))

@@ -88,7 +88,7 @@ class _Claim:
         return pack((self.asked, self.answered, self.is_exact, self.label, *spans, self.access))
 
 
-class _File:
+class _FileLockState:
     """A file or directory and the lock claims (each mount's or NFS server's reserved byte ranges) on it.
 
     If the object is removed for good or its id is unused, ``access`` is empty and there are no claims.
@@ -154,7 +154,7 @@ class _File:
 @REGISTRY.query(LOOK)
 def look(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """Return the lock claims on a file.  Any user may read them, as any user may read a file's attributes."""
-    return _File(views, context, NO_ARGUMENT, 1).answer(nfsstat3.NFS3_OK)
+    return _FileLockState(views, context, NO_ARGUMENT, 1).answer(nfsstat3.NFS3_OK)
 
 
 @REGISTRY.update(PUBLISH)
@@ -167,7 +167,7 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
     only claim.  A claim that neither holds nor wants a range is deleted, unless ``lingers`` is set and the file is
     unlinked.
     """
-    file = _File(views, context, _PUBLISHING, 1)
+    file = _FileLockState(views, context, _PUBLISHING, 1)
     name, is_new, is_greedy, lingers, answered, is_exact, label, held, wanted, queued = context.argument
     if len(name) != NAME_BYTES or not context.lease or client_of(name) != holder_of(context.lease):
         raise ValueError("not a name of the caller's")
@@ -194,7 +194,7 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
     return file.write(context.client_time)
 
 
-def _admission(file: _File, context: Context, name: bytes) -> nfsstat3:
+def _admission(file: _FileLockState, context: Context, name: bytes) -> nfsstat3:
     if not file.may_open(context):
         return nfsstat3.NFS3ERR_ACCES
     return nfsstat3.NFS3_OK if file.has_room(name) else nfsstat3.NFS3ERR_NOSPC
@@ -207,7 +207,7 @@ def ask(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFail
     This increments the claim's recall count, and posts a notification to the mailbox object that its client polls.  The
     operation's objects are the file and that mailbox.
     """
-    name, file = context.argument, _File(views, context, _NAME, 2)
+    name, file = context.argument, _FileLockState(views, context, _NAME, 2)
     if not file.may_open(context):
         return file.refusal(nfsstat3.NFS3ERR_ACCES)
     if name not in file.claims:
@@ -224,7 +224,7 @@ def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodF
     If the number is not 0 and the claim has answered that recall, refuse with RETRY.  The operation's objects are the
     file, and the recall mailbox and revocation list of the claim's client.
     """
-    file = _File(views, context, _NAME_AND_NUMBER, 3)
+    file = _FileLockState(views, context, _NAME_AND_NUMBER, 3)
     name, number = context.argument
     if not context.lease:
         raise ValueError("the ledger must know who revokes")

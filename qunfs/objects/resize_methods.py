@@ -21,7 +21,7 @@ from qunfs.protocol.model.operation import (
     ObjectView,
 )
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocols import MIRRORS, RESIZING
+from qunfs.protocol.model.protocol_numbers import MIRRORS, RESIZING
 from qunfs.protocol.model.removal import LONG_AGO
 
 READ: Final = "move.read"

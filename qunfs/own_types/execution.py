@@ -12,9 +12,9 @@ from hashlib import blake2b
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from qunfs.own_types.ids import full_name, id_of
-from qunfs.own_types.object_type import OwnMethod
-from qunfs.own_types.state import RowState
+from qunfs.own_types.object_type import UserDefinedMethod
 from qunfs.own_types.time_limit import TooSlow, limited
+from qunfs.own_types.user_object_state import RowState
 from qunfs.own_types.values import encoded, packed, unpacked
 from qunfs.protocol.model.operation import Context, Method, MethodClass, MethodFailed, ObjectView, Registry
 from qunfs.protocol.model.packing import pack
@@ -59,7 +59,7 @@ class CallOutcome(NamedTuple):
     """True if, despite this error, another copy of the request may take effect or may have done so."""
 
 
-class _Header(NamedTuple):
+class _ObjectHeader(NamedTuple):
     full_name: bytes
     updates: int = 0
     digest: bytes = b""
@@ -74,7 +74,7 @@ A client resends a request that gets no quick reply, and running every copy woul
 """
 
 
-def register(registry: Registry, method: OwnMethod[..., Any]) -> None:
+def register(registry: Registry, method: UserDefinedMethod[..., Any]) -> None:
     """Register a user-defined method as a dry-run query and, if it changes state, as the update that applies it."""
     version = method.of._version
     registry.register(Method(method.trial, version, MethodClass.QUERY, partial(_trial, method)))
@@ -83,11 +83,13 @@ def register(registry: Registry, method: OwnMethod[..., Any]) -> None:
         registry.register(Method(method.commit, version, MethodClass.UPDATE, body, grows=True, alone=True))
 
 
-def _trial(method: OwnMethod[..., Any], views: Mapping[int, ObjectView], context: Context) -> bytes:
+def _trial(method: UserDefinedMethod[..., Any], views: Mapping[int, ObjectView], context: Context) -> bytes:
     return pack(_run(method, *_parse_call(method, views, context))[0])
 
 
-def _commit(method: OwnMethod[..., Any], views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
+def _commit(
+    method: UserDefinedMethod[..., Any], views: Mapping[int, ObjectView], context: Context
+) -> bytes | MethodFailed:
     """Run a user-defined method, and apply its changes if they match the dry run's.  Otherwise only report them."""
     call, view, header = _parse_call(method, views, context)
     if header.updates - call.since > TOKENS_KEPT:
@@ -118,8 +120,8 @@ def _digest(data: bytes) -> bytes:
 
 
 def _parse_call(
-    method: OwnMethod[..., Any], views: Mapping[int, ObjectView], context: Context
-) -> tuple[CallArgument, ObjectView, _Header]:
+    method: UserDefinedMethod[..., Any], views: Mapping[int, ObjectView], context: Context
+) -> tuple[CallArgument, ObjectView, _ObjectHeader]:
     """Validate a call, and return its argument, the object's view and the object's header.
 
     Storage errors propagate.  A call that no correct client would send may raise any exception.
@@ -132,11 +134,15 @@ def _parse_call(
         raise ValueError("not a token")
     (view,) = views.values()
     stored = view.get(_HEADER_ROW)
-    return call, view, _Header(full_name(method.of.name, call.name)) if stored is None else _Header(*unpacked(stored))
+    return (
+        call,
+        view,
+        _ObjectHeader(full_name(method.of.name, call.name)) if stored is None else _ObjectHeader(*unpacked(stored)),
+    )
 
 
 def _run(
-    method: OwnMethod[..., Any], call: CallArgument, view: ObjectView, header: _Header
+    method: UserDefinedMethod[..., Any], call: CallArgument, view: ObjectView, header: _ObjectHeader
 ) -> tuple[CallOutcome, _Changes]:
     """Return a method's outcome and its changes without applying them.  Slow runs are cached."""
     if header.full_name != full_name(method.of.name, call.name):
@@ -151,7 +157,7 @@ def _run(
 
 
 def _run_uncached(
-    method: OwnMethod[..., Any], arguments: bytes, state: RowState, updates: int
+    method: UserDefinedMethod[..., Any], arguments: bytes, state: RowState, updates: int
 ) -> tuple[CallOutcome, _Changes]:
     args, kwargs = unpacked(arguments)
     try:

@@ -11,7 +11,7 @@ from typing import Any, Concatenate, Final, Generic, ParamSpec, TypeAlias, TypeV
 
 from qunfs.base.paths import read_small
 from qunfs.protocol.model.errors import LocalError, QunfsError
-from qunfs.protocol.model.protocols import PROTOCOL_END
+from qunfs.protocol.model.protocol_numbers import PROTOCOL_END
 
 State: TypeAlias = MutableMapping[str, Any]
 """The state of one object: a dict-like mapping with keys in ascending order.  It is empty until the first update."""
@@ -29,7 +29,7 @@ class MethodError(QunfsError):
 
 
 @dataclass(frozen=True)
-class OwnMethod(Generic[P, R_co]):
+class UserDefinedMethod(Generic[P, R_co]):
     """A query or update method of a user-defined object type."""
 
     of: "ObjectType"
@@ -64,7 +64,7 @@ class ObjectType:
     def __init__(self, name: str) -> None:
         """Declare a type.  Raise LocalError if the name is not a short identifier, or if called from ``__main__``."""
         self.name: Final = _checked(name)
-        self._methods: dict[str, OwnMethod[..., Any]] = {}
+        self._methods: dict[str, UserDefinedMethod[..., Any]] = {}
         frame = inspect.currentframe()
         assert frame is not None
         assert frame.f_back is not None
@@ -79,16 +79,16 @@ class ObjectType:
         A replica with a different file does not know this version, so it cannot run different code for a call.
         """
 
-    def query(self, function: Callable[Concatenate[State, P], R]) -> OwnMethod[P, R]:
+    def query(self, function: Callable[Concatenate[State, P], R]) -> UserDefinedMethod[P, R]:
         """Declare a method that only reads the state, which is its first argument.  Use this as a decorator."""
         return self._add(function, False)
 
-    def update(self, function: Callable[Concatenate[State, P], R]) -> OwnMethod[P, R]:
+    def update(self, function: Callable[Concatenate[State, P], R]) -> UserDefinedMethod[P, R]:
         """Declare a method that may change the state, which is its first argument.  Use this as a decorator."""
         return self._add(function, True)
 
-    def _add(self, function: Callable[Concatenate[State, P], R], is_update: bool) -> OwnMethod[P, R]:
-        method = OwnMethod(self, _checked(function.__name__), is_update, function)
+    def _add(self, function: Callable[Concatenate[State, P], R], is_update: bool) -> UserDefinedMethod[P, R]:
+        method = UserDefinedMethod(self, _checked(function.__name__), is_update, function)
         if method.name in self._methods:
             raise LocalError(f"{method} is defined twice: rename one")
         callers = traceback.walk_stack(inspect.currentframe())

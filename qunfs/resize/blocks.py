@@ -22,11 +22,11 @@ from qunfs.blocks.encryption import ContentsCipher, Damaged
 from qunfs.blocks.messages import NAMES_MAX, NEWS_ROW_BYTES, PROMISE, BlockMetadata, CatalogRow, Status
 from qunfs.blocks.names import NAME_BYTES
 from qunfs.mirror.change_feed import ChangeFeedReader
+from qunfs.protocol.model.change_feed_pages import ChangeFeedPage
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.news import News
 from qunfs.scan.throttle import Throttle
-from qunfs.snapshots.catalog import ID_DIGITS, Catalog, Listing
-from qunfs.upkeep.server_group import READ_TOGETHER, BlockServerGroup, Copies
+from qunfs.snapshots.catalog import ID_DIGITS, Catalog, CatalogEntry
+from qunfs.upkeep.server_group import READ_TOGETHER, BlockCopies, BlockServerGroup
 
 _PAGE: Final = NAMES_MAX // 2
 """Number of blocks per batch.  Each block takes the space of two names in a request."""
@@ -47,7 +47,7 @@ BlockReports = Mapping[bytes, Mapping[int, BlockMetadata]]
 """The quota owner, pin and gc mark that each old server reports for a block, by block name and then by server."""
 
 
-class _NewHolders(BlockServerGroup):
+class _NewServerGroup(BlockServerGroup):
     """The new block servers.  Errors say "new" to distinguish them from the servers in use."""
 
     def require_enough(self) -> None:
@@ -62,12 +62,12 @@ class BlockMover:
     """
 
     def __init__(self, new: BlockClient, seal: ContentsCipher, show: Callable[[str], None]) -> None:
-        self._new, self._seal, self._show = _NewHolders(new), seal, show
+        self._new, self._seal, self._show = _NewServerGroup(new), seal, show
         self._b = (old := new.cluster.sets()[0]).b
         self._db = sqlite3.connect("")
         self._db.executescript(_SCHEMA)
         self.listener: Final = ChangeFeedReader(old.quorums, self._take_listed)
-        self._entered: set[Listing] = set()
+        self._entered: set[CatalogEntry] = set()
         self._began_ns: dict[int, int] = {}
         self._unread: dict[int, str] = {}
         """Map from each failed old server to its error.  Such a server may have held the last copy of a block."""
@@ -98,7 +98,7 @@ class BlockMover:
         await self._pass(holders, patience_s, 0.0)
 
     async def _pass(self, old: BlockServerGroup, patience_s: float, rests: float) -> int:
-        async def ask(server: int, cursor: bytes) -> News | None:
+        async def ask(server: int, cursor: bytes) -> ChangeFeedPage | None:
             self._show("listing blocks")
             with suppress(OSError):
                 return await old.blocks.news(server, cursor)
@@ -169,7 +169,7 @@ class BlockMover:
             raise LocalError("the new block servers lack blocks that they have just accepted: see their logs")
         await pace.step()
 
-    def _recipients(self, copies: Copies) -> list[int]:
+    def _recipients(self, copies: BlockCopies) -> list[int]:
         """Return the new servers that should receive a copy of a block."""
         quorums, left_out = self._new.quorums, self._new.left_out.keys()
         able = [server for server in placing.preference(copies.name, quorums.n) if server not in left_out]
@@ -184,9 +184,9 @@ class BlockMover:
                 raise
             raise OSError("its disk is too small: add space there") from error
 
-    async def _carry(self, promises: Mapping[bytes, BlockMetadata]) -> list[Copies]:
+    async def _carry(self, promises: Mapping[bytes, BlockMetadata]) -> list[BlockCopies]:
         """Send each block's owner, pin and gc mark to the new servers, and return which servers hold each block."""
-        found = [Copies(name) for name in promises]
+        found = [BlockCopies(name) for name in promises]
 
         async def carry(server: int) -> None:
             for copies in compress(found, await self._new.blocks.carry(server, promises)):

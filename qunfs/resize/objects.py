@@ -11,14 +11,14 @@ import msgpack
 import trio
 
 from qunfs.mirror.copy_progress import UNCOPIED, CopyProgress
-from qunfs.mirror.passes import FIRST, Copier, Page, Source
+from qunfs.mirror.incremental_copy import FIRST, Copier, ObjectPage, ReplicaSource
 from qunfs.objects.ids import COUNTER_TYPE, RESERVED_MAX
 from qunfs.objects.resize_methods import PAGE_BYTES, PUT, READ
 from qunfs.protocol.model.errors import LocalError, OutcomeUnknown, Removed
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocols import MIRRORS, PROTOCOL, RESIZING
+from qunfs.protocol.model.protocol_numbers import MIRRORS, PROTOCOL, RESIZING
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.scan.walk import SUPERUSER
 
@@ -51,7 +51,7 @@ class ObjectMover(Copier):
         self._new, self.uses_differences = new, protocol >= MIRRORS
         self._slots = trio.CapacityLimiter(_PUTS_AT_ONCE)
 
-    async def finish(self, sealed: Source) -> None:
+    async def finish(self, sealed: ReplicaSource) -> None:
         """Run passes until one copies nothing.  ``sealed`` must reach only servers that clients can no longer use."""
         while await self.one_pass(sealed):
             pass
@@ -65,8 +65,8 @@ class ObjectMover(Copier):
     def _is_wanted(self, obj: int) -> bool:
         return obj not in (0, WITNESS)
 
-    async def _write(self, pages: Sequence[Page]) -> None:
-        async def put(some: list[Page]) -> None:
+    async def _write(self, pages: Sequence[ObjectPage]) -> None:
+        async def put(some: list[ObjectPage]) -> None:
             async with self._slots:
                 await self._put(some)
 
@@ -77,7 +77,7 @@ class ObjectMover(Copier):
     async def _record(self, copied: Sequence[tuple[int, bytes]]) -> None:
         self._notes.take_copied(copied, await self._witness())
 
-    async def _put(self, pages: Sequence[Page]) -> None:
+    async def _put(self, pages: Sequence[ObjectPage]) -> None:
         """Write pages of objects to the new servers in one update.  If it is refused, write them one by one.
 
         An object that the new servers already have as removed for good was fully copied earlier, so its refusal is
@@ -107,9 +107,9 @@ class ObjectMover(Copier):
         return count
 
 
-def _batches(pages: Sequence[Page]) -> Iterator[list[Page]]:
+def _batches(pages: Sequence[ObjectPage]) -> Iterator[list[ObjectPage]]:
     """Yield lists of pages that fit into one update."""
-    some: list[Page] = []
+    some: list[ObjectPage] = []
     objects, size = set[int](), 0
     for page in pages:
         objects.add(page.obj)

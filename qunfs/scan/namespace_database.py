@@ -37,7 +37,7 @@ CREATE TABLE cookie (dir INTEGER, cookie INTEGER, name BLOB, PRIMARY KEY (dir, c
 """
 
 
-class State(IntEnum):
+class ReadState(IntEnum):
     """The result so far of reading an object during a scan."""
 
     PENDING = 0
@@ -125,7 +125,7 @@ class ScanDatabase:
 
     # ---- Recording results
 
-    def settle(self, obj: int, state: State) -> None:
+    def settle(self, obj: int, state: ReadState) -> None:
         """Record the state of an object that is absent or unreadable."""
         self._db.execute("UPDATE object SET state = ? WHERE id = ?", (state, obj))
 

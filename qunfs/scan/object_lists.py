@@ -373,7 +373,7 @@ class Census:
         return found
 
 
-class Listing(NamedTuple):
+class NamespaceIds(NamedTuple):
     """The ids of the files and directories that the replicas list."""
 
     present: Sequence[int]
@@ -383,7 +383,7 @@ class Listing(NamedTuple):
     """The ids in ``absent`` that fewer than a quorum list as removed."""
 
 
-async def list_namespace(replicas: Replicas, quorums: QuorumSystem, on_progress: Callable[[str], None]) -> Listing:
+async def list_namespace(replicas: Replicas, quorums: QuorumSystem, on_progress: Callable[[str], None]) -> NamespaceIds:
     """Return the ids in the replicas' merged object lists.  Raise LocalError if too few replicas reply."""
     present, absent, missed = array("Q"), array("Q"), array("Q")
 
@@ -395,4 +395,4 @@ async def list_namespace(replicas: Replicas, quorums: QuorumSystem, on_progress:
     census = Census(replicas, quorums, on_progress)
     census.on_absent = note
     await census.take(present.extend)
-    return Listing(present, absent, missed)
+    return NamespaceIds(present, absent, missed)

@@ -17,7 +17,7 @@ _TYPES_MAX: Final = 4096
 _RELEASE_MAX: Final = 80
 
 
-class Stage(StrEnum):
+class StartupStage(StrEnum):
     """The stages of a replica's startup."""
 
     ASKING = "asking"
@@ -34,9 +34,12 @@ class ReplicaStatus:
     def __init__(self, told: Mapping[str, Any]) -> None:
         self.values = {name: value for name, value in told.items() if _makes_sense(name, value)}
         """The valid numbers and strings of the report, under the keys that ``status --json`` uses."""
-        starting = next((one for one in (Stage.ANNOUNCING, Stage.REBUILDING) if one == told.get("stage")), Stage.ASKING)
-        self.stage = starting if "stage" in told else Stage.READY
-        self.is_ready, self.is_rebuilding = self.stage is Stage.READY, self.stage is Stage.REBUILDING
+        starting = next(
+            (one for one in (StartupStage.ANNOUNCING, StartupStage.REBUILDING) if one == told.get("stage")),
+            StartupStage.ASKING,
+        )
+        self.stage = starting if "stage" in told else StartupStage.READY
+        self.is_ready, self.is_rebuilding = self.stage is StartupStage.READY, self.stage is StartupStage.REBUILDING
         self.is_starting = not (self.is_ready or self.is_rebuilding)
         self.is_unnoted = told.get("unnoted") is True
         """True if the replica serves although no quorum has acknowledged its start, and so its data's recency."""

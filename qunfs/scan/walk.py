@@ -31,7 +31,7 @@ from qunfs.objects.state import (
 from qunfs.protocol.model.errors import OperationRefused, WrongType
 from qunfs.protocol.model.operation import Answer, Call, Credentials, QueryUpdate
 from qunfs.scan.abandoned_records import SAMPLE
-from qunfs.scan.namespace_database import ScanDatabase, State
+from qunfs.scan.namespace_database import ReadState, ScanDatabase
 from qunfs.scan.throttle import Throttle
 
 SUPERUSER: Final = Credentials(0, 0)
@@ -107,9 +107,9 @@ class Walk:
 
         An unreachable object of the wrong type counts as absent, because any client can create one on an unused id.
         """
-        state = State.UNREADABLE
+        state = ReadState.UNREADABLE
         if not via and await _is_mistyped(self._core, obj):
-            state = State.ABSENT
+            state = ReadState.ABSENT
             if len(self.mistyped) < SAMPLE:
                 self.mistyped.append(obj)
         self._database.settle(obj, state)
@@ -122,7 +122,9 @@ class Walk:
             elif (attributes := attributes_in(reply, obj)) is not None:
                 self._database.take_file(obj, attributes)
             else:
-                self._database.settle(obj, State.ABSENT if reply.status is nfsstat3.NFS3ERR_STALE else State.UNREADABLE)
+                self._database.settle(
+                    obj, ReadState.ABSENT if reply.status is nfsstat3.NFS3ERR_STALE else ReadState.UNREADABLE
+                )
 
     async def _scan(self, directories: Sequence[tuple[int, int]]) -> None:
         calls = [_rows_call(obj, b"", _PAGE_BYTES) for obj, _ in directories]
@@ -165,7 +167,7 @@ class _DirectoryReader:
         """Record a page in the database.  Return False if the directory is absent, unreadable or malformed."""
         if reply is None or not reply.ok:
             absent = reply is not None and reply.status is nfsstat3.NFS3ERR_STALE
-            self._database.settle(self._obj, State.ABSENT if absent else State.UNREADABLE)
+            self._database.settle(self._obj, ReadState.ABSENT if absent else ReadState.UNREADABLE)
             return False
         entries: list[tuple[bytes, Entry]] = []
         cookies: list[tuple[int, bytes]] = []
@@ -174,7 +176,7 @@ class _DirectoryReader:
                 self._take_row(key, value, entries, cookies)
             attributes = reply.attributes(self._obj)
         except Exception:  # Corrupt rows can make the parsers raise any exception.
-            self._database.settle(self._obj, State.UNREADABLE)
+            self._database.settle(self._obj, ReadState.UNREADABLE)
             return False
         if attributes is not None:
             self.ctimes.add(attributes.ctime)
@@ -198,7 +200,7 @@ class _DirectoryReader:
     def finish(self) -> None:
         """Record the directory itself, once all its pages are in the database."""
         if self._attributes is None or self._header is None or not self._attributes.is_directory:
-            self._database.settle(self._obj, State.UNREADABLE)
+            self._database.settle(self._obj, ReadState.UNREADABLE)
         else:
             self._database.take_directory(self._obj, self._attributes, self._header, len(self.ctimes) > 1)
 

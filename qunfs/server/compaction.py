@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
-from qunfs.server.database_rewrite import Rewrite, RewriteAborted
+from qunfs.server.database_rewrite import DatabaseRewrite, RewriteAborted
 from qunfs.server.lmdb_rows import RESERVE_BYTES
 from qunfs.server.store import ReplicaStore
 
@@ -34,7 +34,7 @@ class CompactionScheduler:
 
     def __init__(self, store: ReplicaStore, server: int, n: int, clock: Callable[[], float] = time.monotonic) -> None:
         self._store, self._server, self._n, self._clock = store, server, n, clock
-        self._rewrite: Rewrite | None = None
+        self._rewrite: DatabaseRewrite | None = None
         self.is_wanted = False
         """True while a rewrite is requested or in progress."""
         self._next_at = 0.0
@@ -80,7 +80,7 @@ class CompactionScheduler:
             if self._rewrite is None:
                 self._store.checkpoint()
                 self._bytes_before = self._store.disk.table.allocated_bytes()
-                self._rewrite = Rewrite(self._store.disk)
+                self._rewrite = DatabaseRewrite(self._store.disk)
             elif self._rewrite.step():
                 self._finish()
                 return

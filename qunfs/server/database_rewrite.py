@@ -72,7 +72,7 @@ def remove_leftovers(directory: Path) -> None:
     shutil.rmtree(directory / FOLDER, ignore_errors=True)
 
 
-class Rewrite:
+class DatabaseRewrite:
     """One compaction of a database by copying it.  The write-ahead log must have no unapplied records at the start.
 
     Any failure of the new database raises RewriteAborted.  A StorageError means that the live database has failed.

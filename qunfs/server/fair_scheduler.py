@@ -39,7 +39,7 @@ FINISH_S: Final = 2.0
 Frame = tuple[Connection, bytes]
 
 
-class Server(Protocol):
+class FrameHandler(Protocol):
     """The interface of the service to which the scheduler passes frames and connection events."""
 
     def on_connected(self, connection: Connection) -> None:
@@ -62,7 +62,7 @@ class Poll(Protocol):
         """Wait up to ``timeout_s`` for I/O and dispatch the events."""
 
 
-class _Principal:
+class _PeerQueue:
     """The queue and scheduling state of one client or server, across all its connections."""
 
     __slots__ = ("connections", "frames", "not_before", "paused", "put_off_s", "put_off_until")
@@ -78,12 +78,12 @@ class _Principal:
         """Duration and end time of the principal's last penalty."""
 
 
-class Turns:
+class FairScheduler:
     """A fair scheduler between the reactor and the service, which gives each sender a time slice per round."""
 
     def __init__(
         self,
-        server: Server,
+        server: FrameHandler,
         clock: Callable[[], float] = time.monotonic,
         processor_clock: Callable[[], float] = time.thread_time,
     ) -> None:
@@ -92,15 +92,15 @@ class Turns:
         ``processor_clock`` measures the time slices.  ``clock`` is cheaper to read, and decides when to consult it.
         """
         self._server, self._clock, self._processor_clock = server, clock, processor_clock
-        self._principals: dict[Peer, _Principal] = {}
-        self._of: dict[Connection, _Principal] = {}
-        self._waiting: dict[_Principal, None] = {}
+        self._principals: dict[Peer, _PeerQueue] = {}
+        self._of: dict[Connection, _PeerQueue] = {}
+        self._waiting: dict[_PeerQueue, None] = {}
         """Clients and servers with queued frames, least recently served first."""
-        self._round: list[_Principal] = []
+        self._round: list[_PeerQueue] = []
         """Principals still to be served in this round, in reverse order."""
-        self._overran: tuple[_Principal, float, float] | None = None
+        self._overran: tuple[_PeerQueue, float, float] | None = None
         """The sender that overran the last time slice, the time it used and when it ended, or None."""
-        self._only: _Principal | None = None
+        self._only: _PeerQueue | None = None
         """The principal that was the only one with queued frames last time, or None."""
         self._alone_from = 0.0
         self._served = False
@@ -137,7 +137,7 @@ class Turns:
 
     def on_connected(self, connection: Connection) -> None:
         """Add a new connection to its principal and notify the service."""
-        principal = self._principals.setdefault(connection.peer, _Principal())
+        principal = self._principals.setdefault(connection.peer, _PeerQueue())
         principal.connections.add(connection)
         self._of[connection] = principal
         if principal.paused or self._ending:
@@ -169,7 +169,7 @@ class Turns:
 
     # ---- scheduling
 
-    def _serve_at_once(self, batch: list[Frame], principal: _Principal) -> None:
+    def _serve_at_once(self, batch: list[Frame], principal: _PeerQueue) -> None:
         """Serve a single frame without queuing it.  This is the fast path for the usual case."""
         self._served = True
         if principal is not self._only:
@@ -227,7 +227,7 @@ class Turns:
             self._only, self._alone_from = only, now + ALONE_AFTER_S
         return TURN_S if now < self._alone_from else LONG_TURN_S
 
-    def _hold_back(self, principal: _Principal, took_s: float, ended: float) -> None:
+    def _hold_back(self, principal: _PeerQueue, took_s: float, ended: float) -> None:
         """Delay a sender whose frames took too long (``took_s``), by that time for each other sender that is waiting.
 
         The others get that time whether they use it at once or in several requests.
@@ -241,7 +241,7 @@ class Turns:
         first = min([principal.not_before for principal in self._waiting])
         return min(timeout_s, max(0.0, first - self._clock()))
 
-    def _pause(self, principal: _Principal, paused: bool) -> None:
+    def _pause(self, principal: _PeerQueue, paused: bool) -> None:
         if principal.paused is not paused:
             principal.paused = paused
             for connection in principal.connections:

@@ -142,9 +142,9 @@ class RegisterService:
 
     def _serve(self, table: Table) -> RegisterServer:
         # Imported late, because it is slow to load and most replicas never need it.
-        from qunfs.cluster.signatures import Signatures
+        from qunfs.cluster.signatures import ClientSignatures
 
-        signatures = Signatures(self._cluster)
+        signatures = ClientSignatures(self._cluster)
         self._space_check_at = 0.0
         return RegisterServer(table, signatures.writers, signatures)
 

@@ -16,13 +16,13 @@ from qunfs.base import garbage_collection
 from qunfs.base.system_errors import explained
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.history import link_of
+from qunfs.cluster.reload_check import renewed_servers
 from qunfs.cluster.resize_gate import ResizeGate
-from qunfs.cluster.successor import renewed_servers
 from qunfs.cluster.watcher import ConfigWatcher
 from qunfs.host.reloading import ReloadReport, write_reload_report
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
-from qunfs.net.stop_signals import Stopping, finish_requests_first
+from qunfs.net.stop_signals import StopSignals, finish_requests_first
 from qunfs.net.tls import Peer
 from qunfs.net.version_negotiation import RELEASE
 from qunfs.objects import REGISTRY
@@ -31,14 +31,14 @@ from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import DataLost, LocalError, MalformedMessage, NotThoughtOf, QunfsError, StorageError
 from qunfs.protocol.model.messages import Chore
-from qunfs.protocol.model.protocols import PROTOCOL
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.admission import Rights
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.registers.messages import is_about_registers
 from qunfs.server.checkpoints import CheckpointScheduler
 from qunfs.server.compaction import CompactionScheduler
-from qunfs.server.fair_scheduler import Turns
+from qunfs.server.fair_scheduler import FairScheduler
 from qunfs.server.lmdb_rows import Durability
 from qunfs.server.peer_links import QUEUED_FOR_PEER_MAX as QUEUED_FOR_PEER_MAX
 from qunfs.server.peer_links import PeerLinks
@@ -108,7 +108,7 @@ class Service:
         self.on_reload: Callable[[Cluster], None] | None = None
         self.sweep = VersionPruner(store, cluster.limits)
         self._checkpoints = CheckpointScheduler(store)
-        self._turns = Turns(self)
+        self._turns = FairScheduler(self)
         self._reactor = Reactor(self._turns, cluster.server_tls(server), cluster.peers)
         self._rights: dict[int, Rights] = {}
         self._links: dict[int, Connection] = {}
@@ -137,7 +137,7 @@ class Service:
         self._next_link = 1
         self._others = PeerLinks([other for other in range(cluster.n) if other != server], self._dial)
         self._started = time.monotonic()
-        self._stopping = Stopping()
+        self._stopping = StopSignals()
         self._complained: dict[Peer, float] = {}
         """Map from peer to the time of the last warning logged about it."""
         self._damaged_logged = 0

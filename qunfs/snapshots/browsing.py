@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from qunfs.blocks.encrypted_store import Servers
+from qunfs.blocks.encrypted_store import BlockStorage
 from qunfs.blocks.encryption import ContentsCipher
 from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.objects import state
@@ -97,7 +97,7 @@ class AllSnapshots(SnapshotReader):
     Objects of a snapshot that is no longer shown become stale.
     """
 
-    def __init__(self, servers: Servers, seal: ContentsCipher) -> None:
+    def __init__(self, servers: BlockStorage, seal: ContentsCipher) -> None:
         super().__init__(servers, seal, 0, b"")
         self._inodes, self._cookies, self._changed_ns = _InodeMap(), count(state.FIRST_COOKIE), 0
         self._build_root({})

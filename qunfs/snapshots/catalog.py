@@ -31,7 +31,7 @@ SKEW_NS: Final = 600 * 10**9
 """Allowed clock skew.  A snapshot whose time is further ahead than this counts as dated in the future."""
 
 
-class Head(NamedTuple):
+class SnapshotHeader(NamedTuple):
     """A snapshot's header block, which points to the root of its metadata table.
 
     The client that took the snapshot wrote these fields, and no server has verified them.
@@ -80,7 +80,7 @@ class Head(NamedTuple):
             yield f"{counted(self.unprotected_files, 'file')} with blocks that are lost; see: qunfs contents scrub"
 
 
-class Listing(NamedTuple):
+class CatalogEntry(NamedTuple):
     """A snapshot that more than b block servers list, so at least one correct server does.
 
     A correct server had its header block, ``name``, by ``at_ns``, so the snapshot's contents were fixed by then.
@@ -103,8 +103,8 @@ class Listing(NamedTuple):
 class Snapshot(NamedTuple):
     """A snapshot that the block servers list, together with its parsed header block."""
 
-    listing: Listing
-    head: Head
+    listing: CatalogEntry
+    head: SnapshotHeader
 
     @property
     def id(self) -> str:
@@ -129,7 +129,7 @@ class Snapshot(NamedTuple):
         return str(self.listing)
 
 
-def believed(b: int, catalogs: Mapping[int, Sequence[CatalogRow]]) -> list[Listing]:
+def believed(b: int, catalogs: Mapping[int, Sequence[CatalogRow]]) -> list[CatalogEntry]:
     """Return the snapshots that more than b servers list, oldest first."""
     rows_by_head: defaultdict[bytes, defaultdict[int, list[CatalogRow]]] = defaultdict(lambda: defaultdict(list))
     for server, rows in catalogs.items():
@@ -142,18 +142,18 @@ def believed(b: int, catalogs: Mapping[int, Sequence[CatalogRow]]) -> list[Listi
             until_ns = sorted(max(row.until_ns for row in rows) for rows in by_server.values())[-1 - b]
             votes = Counter(c for rows in by_server.values() for c in {row.client for row in rows if not row.is_copy})
             takers = tuple(sorted(client for client, count in votes.items() if count > b))
-            listings.append(Listing(at_ns, name, until_ns, takers))
+            listings.append(CatalogEntry(at_ns, name, until_ns, takers))
     return sorted(listings)
 
 
-def parse_head_untrusted(plain: bytes) -> Head | None:
+def parse_head_untrusted(plain: bytes) -> SnapshotHeader | None:
     """Parse a snapshot's decrypted header block, or return None if it is not a valid one."""
     try:
-        fields = notices.shaped(Head._field_defaults | json.loads(plain), Head.__annotations__)
+        fields = notices.shaped(SnapshotHeader._field_defaults | json.loads(plain), SnapshotHeader.__annotations__)
     except (ValueError, TypeError, RecursionError):
         return None
     is_head = fields and fields["format"] == FORMAT and fields["depth"] <= DEPTH_MAX
-    return Head(**fields) if is_head and re.fullmatch("[0-9a-f]{64}", fields["top"]) else None
+    return SnapshotHeader(**fields) if is_head and re.fullmatch("[0-9a-f]{64}", fields["top"]) else None
 
 
 def check_label(label: str) -> None:
@@ -174,12 +174,12 @@ class Catalog:
         self._holders, self._seal = holders, seal
         self.rows: dict[int, list[CatalogRow]] = {}
         """Map from server to the catalog rows in its most recent reply."""
-        self.headless: list[Listing] = []
+        self.headless: list[CatalogEntry] = []
         """Snapshots that the last call of :meth:`snapshots` found listed, but whose header blocks are lost."""
         self.now_ns = 0
         """Median of the servers' clocks at the last request.  It is used because this machine's clock may be wrong."""
 
-    async def listings(self) -> list[Listing]:
+    async def listings(self) -> list[CatalogEntry]:
         """Fetch the servers' catalogs, and return the snapshots that more than b of them list, oldest first."""
         rows: dict[int, list[CatalogRow]] = {}
         clocks: list[int] = []
@@ -265,10 +265,10 @@ class Catalog:
             raise LocalError(f"{LATEST!r} is in doubt, since snapshot {listed[-1]} {doubt}; {remedy}")
         return [one for one in found if one.listing not in misdated]
 
-    def _is_future(self, listing: Listing) -> bool:
+    def _is_future(self, listing: CatalogEntry) -> bool:
         return listing.at_ns > self.now_ns + SKEW_NS
 
-    def _doubt(self, listing: Listing) -> str:
+    def _doubt(self, listing: CatalogEntry) -> str:
         """Return why a snapshot is too suspect to count as ``latest``, or an empty string."""
         if listing in self.headless:
             return "has lost its head block"
@@ -290,7 +290,7 @@ class Catalog:
         """Return a read-only client that answers queries from the snapshot, as the replicas did when it was taken."""
         return SnapshotReader(self._holders.blocks, self._seal, *snapshot.top)
 
-    def _head_in(self, sealed: bytes | memoryview | None) -> Head | None:
+    def _head_in(self, sealed: bytes | memoryview | None) -> SnapshotHeader | None:
         try:
             return None if sealed is None else parse_head_untrusted(self._seal.open(sealed))
         except Damaged:

@@ -11,7 +11,7 @@ from qunfs.cluster import FILE_NAME
 from qunfs.cluster.times import time_text
 from qunfs.protocol.model.errors import LocalError
 from qunfs.upkeep.garbage_collection import require_right_clock
-from qunfs.upkeep.server_group import BlockServerGroup, Copies
+from qunfs.upkeep.server_group import BlockCopies, BlockServerGroup
 
 
 class SnapshotPinner:
@@ -68,9 +68,9 @@ class SnapshotPinner:
                 self._holders.left_out[server] = f"it has yet to drop snapshots: bring it the newest {FILE_NAME}"
         self._holders.require_enough()
 
-    async def pin(self, names: Sequence[bytes], until_ns: int) -> list[Copies]:
+    async def pin(self, names: Sequence[bytes], until_ns: int) -> list[BlockCopies]:
         """Pin up to NAMES_MAX blocks until ``until_ns``, and return which servers have pinned each one."""
-        found = [Copies(name) for name in names]
+        found = [BlockCopies(name) for name in names]
 
         async def ask(server: int) -> None:
             for copies, has in zip(found, await self._blocks.pin(server, names, until_ns, self._retain), strict=True):
@@ -81,7 +81,7 @@ class SnapshotPinner:
         self._holders.require_enough()
         return found
 
-    def is_safe(self, copies: Copies) -> bool:
+    def is_safe(self, copies: BlockCopies) -> bool:
         """Return whether more than t servers have pinned a block, so that at least one of them is not faulty."""
         return len(copies.servers) > self._holders.quorums.t
 

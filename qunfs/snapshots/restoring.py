@@ -15,7 +15,7 @@ import trio
 from blake3 import blake3
 
 from qunfs.blocks.messages import NAMES_MAX
-from qunfs.dump.lines import Item
+from qunfs.dump.lines import ObjectMetadata
 from qunfs.mirror.namespace import is_local
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_NOREPLACE, CREATE3res, createmode3, ftype3, nfsstat3, sattr3
@@ -30,7 +30,7 @@ from qunfs.snapshots.tree_diff import (
     Change,
     Pair,
     Path,
-    Tree,
+    SubtreeCopy,
     changes,
     differences,
     follow,
@@ -132,8 +132,8 @@ class Restore:
     def __init__(
         self,
         survey: ReferenceScan,
-        old: Tree,
-        live: Tree,
+        old: SubtreeCopy,
+        live: SubtreeCopy,
         service: MetadataService,
         pinned: PinCheck,
         head: bytes,
@@ -198,7 +198,7 @@ class Restore:
                     self._mislinked.add(change.pair)
         plan.mixes = "leave" in plan.names and (len(plan.names) > 1 or (self._overwrite and is_directory(old)))
 
-    def _obstacle(self, old: int, there: Item | None) -> str | None:
+    def _obstacle(self, old: int, there: ObjectMetadata | None) -> str | None:
         """Return why the snapshot's object ``old`` cannot be restored over ``there``, or None if it can."""
         if is_local(self._item(old).attributes):
             return "its contents were local, so the snapshot lacks them"
@@ -338,7 +338,7 @@ class Restore:
         else:
             await self._restore_name(old, item, place)
 
-    async def _restore_name(self, old: int, item: Item, place: Destination) -> None:
+    async def _restore_name(self, old: int, item: ObjectMetadata, place: Destination) -> None:
         """Restore one name of a non-directory, unless it is unchanged or cannot be restored."""
         there, draft = self._live.item(place.there), self._draft(old)
         if self._live.child(place.where, draft):
@@ -368,7 +368,7 @@ class Restore:
         """Return whether the unchanged live file may be reused as the target of a restored hard link."""
         return (old, old) not in self._mislinked
 
-    async def _link(self, old: int, item: Item, place: Destination, draft: bytes) -> bool:
+    async def _link(self, old: int, item: ObjectMetadata, place: Destination, draft: bytes) -> bool:
         """Create the temporary name ``draft`` as a hard link to an already restored or surviving file.
 
         Return False if there is no such file.
@@ -383,7 +383,7 @@ class Restore:
         self._check((await self._service.link(SUPERUSER, self._links[old], place.where, draft)).status, place)
         return True
 
-    async def _create(self, item: Item, where: int, name: bytes) -> CREATE3res:
+    async def _create(self, item: ObjectMetadata, where: int, name: bytes) -> CREATE3res:
         kind = ftype3(item.attributes.type)
         if kind is ftype3.NF3REG:
             return await self._service.create(SUPERUSER, where, name, createmode3.GUARDED, _PRIVATE)
@@ -393,7 +393,7 @@ class Restore:
 
     # ---- helpers for both files and directories
 
-    async def _fill(self, obj: int, item: Item, place: Destination) -> None:
+    async def _fill(self, obj: int, item: ObjectMetadata, place: Destination) -> None:
         """Give a live object the extended attributes, attributes and root hash of the snapshot's object."""
         was = item.attributes
         for name, value in item.xattrs:
@@ -423,7 +423,7 @@ class Restore:
         """Return an object's temporary name, which is the same in every run but unpredictable for users."""
         return DRAFT + blake3(old.to_bytes(8), key=self._head).hexdigest(8).encode() + b"-exact" * self._is_exact
 
-    def _item(self, old: int) -> Item:
+    def _item(self, old: int) -> ObjectMetadata:
         if (item := self._old.item(old)) is None:
             raise MalformedSnapshot
         return item

@@ -4,7 +4,7 @@ import sqlite3
 from collections.abc import Iterator
 from typing import Final
 
-from qunfs.dump.lines import Directory, Item, Line, Name
+from qunfs.dump.lines import Directory, EntryLine, Line, ObjectMetadata
 from qunfs.mirror.namespace import is_local
 from qunfs.objects import state
 from qunfs.objects.codes import REPLICATED
@@ -34,7 +34,7 @@ class RowSorter:
         if isinstance(line, Directory):
             self._end_directory()
             self._directory, self._entries = line, 0
-        elif isinstance(line, Name) and self._directory is not None:
+        elif isinstance(line, EntryLine) and self._directory is not None:
             self._entries += 1
             self._directory.item.attributes.nlink += is_directory(line.obj)
             self._add(line.where, state.entry_key(line.name), state.pack_entry(line.obj, line.type, line.cookie))
@@ -60,7 +60,7 @@ class RowSorter:
             self._add(line.obj, state.DIRECTORY_ROW, header.pack())
         self._directory = None
 
-    def _add_item(self, obj: int, item: Item) -> None:
+    def _add_item(self, obj: int, item: ObjectMetadata) -> None:
         self._add(obj, state.ATTRIBUTES_ROW, item.attributes.pack())
         for name, value in item.xattrs:
             self._add(obj, state.xattr_key(name), value)

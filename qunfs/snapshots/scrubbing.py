@@ -24,7 +24,7 @@ from qunfs.snapshots.pinning import SnapshotPinner
 from qunfs.snapshots.table import ID_BYTES, parse_node_untrusted
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.scrubbing import Scrub, ScrubResult
-from qunfs.upkeep.server_group import READ_TOGETHER, Copies
+from qunfs.upkeep.server_group import READ_TOGETHER, BlockCopies
 
 OWN_ROWS: Final = KEPT_MAX
 """Number of rows in a server's snapshot catalog that a scrub keeps free for its client's own snapshots.
@@ -169,7 +169,7 @@ class _SnapshotScrubber:
         self.unprotected += sum(not self._keeper.is_safe(copies) for copies in left)
         return lost
 
-    async def _short_of_pins(self, names: list[bytes], until_ns: int) -> list[Copies]:
+    async def _short_of_pins(self, names: list[bytes], until_ns: int) -> list[BlockCopies]:
         wanted = placing.copies(self._holders.quorums)
         return [copies for copies in await self._keeper.pin(names, until_ns) if len(copies.servers) < wanted]
 

@@ -17,7 +17,7 @@ from zlib import crc32
 import msgpack
 import trio
 
-from qunfs.blocks.encrypted_store import Servers
+from qunfs.blocks.encrypted_store import BlockStorage
 from qunfs.blocks.encryption import ContentsCipher
 from qunfs.blocks.names import NAME_BYTES
 from qunfs.objects import REGISTRY
@@ -26,7 +26,7 @@ from qunfs.objects.state import ENTRY_ROWS, pack_entry
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Answer, Call, Context, MethodClass, MethodFailed
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocols import PROTOCOL
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 
 Row = tuple[bytes, bytes]
 
@@ -186,7 +186,7 @@ class SnapshotReader:
     Queries raise OSError if the table cannot be read.
     """
 
-    def __init__(self, servers: Servers, seal: ContentsCipher, depth: int, top: bytes) -> None:
+    def __init__(self, servers: BlockStorage, seal: ContentsCipher, depth: int, top: bytes) -> None:
         self._servers, self._seal, self._top = servers, seal, (depth, top)
         self._cache: OrderedDict[tuple[int, bytes], Node] = OrderedDict()
         self._cached_bytes = 0

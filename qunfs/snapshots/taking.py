@@ -22,16 +22,16 @@ from qunfs.blocks.names import name_of
 from qunfs.cluster import Cluster
 from qunfs.dump.consistent_read import ConsistentReader
 from qunfs.dump.copy import NamespaceCopy
-from qunfs.dump.reading import Reader
+from qunfs.dump.reading import MetadataWalk
 from qunfs.dump.taking import fill_copy
 from qunfs.dump.writing import DumpStats, LineGenerator
 from qunfs.mirror.cache import cached_mirror
 from qunfs.mirror.namespace import Mirror
 from qunfs.objects.state import ROOT_ROW
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.protocols import MIRRORS
+from qunfs.protocol.model.protocol_numbers import MIRRORS
 from qunfs.scan.throttle import Throttle
-from qunfs.snapshots.catalog import FORMAT, Catalog, Head, Snapshot
+from qunfs.snapshots.catalog import FORMAT, Catalog, Snapshot, SnapshotHeader
 from qunfs.snapshots.pinning import SnapshotPinner
 from qunfs.snapshots.rows import RowSorter
 from qunfs.snapshots.table import ID_BYTES, Row, TableBuilder
@@ -53,7 +53,7 @@ _MOMENT_S: Final = 60.0
 """Timeout for getting a point-in-time view.  The replicas' budget for delaying updates recovers within this time."""
 
 
-class _Leaf(NamedTuple):
+class _ReusableLeaf(NamedTuple):
     """A leaf block of an earlier snapshot's metadata table.
 
     That snapshot, whose header block is ``head``, pins the leaf and its files' blocks until ``until_ns``.
@@ -148,7 +148,7 @@ class SnapshotCreator:
     async def _from_walk(self, still_s: float | None) -> SnapshotResult:
         core, quorums = self._survey.core, self._holders.quorums
         with NamespaceCopy(quorums.n) as copy:
-            reader = Reader(core, copy, quorums.n, self._show_progress)
+            reader = MetadataWalk(core, copy, quorums.n, self._show_progress)
             # A throttled walk would rarely find the tree unchanged.
             reader.pace = Throttle(_PAUSE_RATIO if still_s is None else 0.0)
             settling = ConsistentReader(core, core, quorums, copy, reader, self._show_progress)
@@ -161,9 +161,9 @@ class SnapshotCreator:
         listed = {one.name for one in await Catalog(self._holders, self._survey.seal).listings()}
         if any(one.losses for one in conditions.values()):
             listed.clear()
-        reused: dict[bytes, _Leaf] = {}
+        reused: dict[bytes, _ReusableLeaf] = {}
         for start, stop, memo in mirror.spans():
-            leaf = _Leaf(*msgpack.unpackb(memo)) if memo and builder.is_between_leaves() else None
+            leaf = _ReusableLeaf(*msgpack.unpackb(memo)) if memo and builder.is_between_leaves() else None
             if leaf and leaf.is_pinned(until_ns, drops, listed):
                 builder.add(start, leaf.name, 1)
                 reused[start] = leaf
@@ -174,7 +174,7 @@ class SnapshotCreator:
         read = DumpStats(True, mirror.totals["directories"], mirror.totals["files"])
         taken = await self._finish(builder, until_ns, read, mirror.totals["size"], mirror.totals["local_files"])
         head = taken.snapshot.listing.name
-        leaves = [(key, reused.get(key) or _Leaf(name, head, until_ns, drops)) for key, name in builder.leaves]
+        leaves = [(key, reused.get(key) or _ReusableLeaf(name, head, until_ns, drops)) for key, name in builder.leaves]
         mirror.set_spans([(key, msgpack.packb(leaf)) for key, leaf in leaves])
         mirror.touch([obj.to_bytes(ID_BYTES) + ROOT_ROW for obj in self._survey.inventory.hurt(-1)])
         return taken
@@ -210,7 +210,9 @@ class SnapshotCreator:
         times = (self._began_ns, int(self._keep_s), until_ns)
         counts = (read.directories, read.files, min(size, _SIZE_MAX))
         flaws = (read.left_out, read.set_aside, local_files, len(hurt), self._survey.inventory.count("lost"))
-        snapshot = await self._enter(Head(FORMAT, self._label, *times, read.moment, depth, top.hex(), *counts, *flaws))
+        snapshot = await self._enter(
+            SnapshotHeader(FORMAT, self._label, *times, read.moment, depth, top.hex(), *counts, *flaws)
+        )
         self._taken = SnapshotResult(
             snapshot, self._new_bytes, await self._survey.paths(hurt[:_SHOWN_MAX]), self._holders.left_out
         )
@@ -258,7 +260,7 @@ class SnapshotCreator:
             done += len(names)
             self._survey.progress("blocks pinned", done, total)
 
-    async def _enter(self, head: Head) -> Snapshot:
+    async def _enter(self, head: SnapshotHeader) -> Snapshot:
         """Store the snapshot's header block, add it to the servers' catalogs, and return the listed snapshot."""
         head = head._replace(after_ns=await Catalog(self._holders, self._survey.seal).future_ns())
         sealed = self._survey.seal.seal(head.pack())

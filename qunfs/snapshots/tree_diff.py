@@ -7,8 +7,8 @@ from itertools import groupby
 from typing import Final, NamedTuple
 
 from qunfs.dump.copy import NamespaceCopy
-from qunfs.dump.lines import Item
-from qunfs.dump.reading import Reader
+from qunfs.dump.lines import ObjectMetadata
+from qunfs.dump.reading import MetadataWalk
 from qunfs.mirror.namespace import is_local
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.service import MetadataService
@@ -73,24 +73,24 @@ async def list_directory(service: MetadataService, where: int) -> dict[bytes, in
     return found
 
 
-class Tree(NamespaceCopy):
+class SubtreeCopy(NamespaceCopy):
     """A local copy of a subtree of a snapshot or of the live file system."""
 
     def __init__(self, core: QueryUpdate, n: int, on_progress: Callable[[str], None]) -> None:
         super().__init__(n)
         self.core: Final = core
-        self.reader: Final = Reader(core, self, n, on_progress)
+        self.reader: Final = MetadataWalk(core, self, n, on_progress)
 
     async def read(self, top: int) -> None:
         """Read an object and, if it is a directory, everything below it."""
         await self.reader.from_ids([top])
         self.plant(top)
 
-    def item(self, obj: int | None) -> Item | None:
+    def item(self, obj: int | None) -> ObjectMetadata | None:
         """Return an object's metadata, or None if the object was not read or does not exist."""
         for row, target in self.rows(_ITEM, obj):
             xattrs = self.rows("SELECT name, value FROM xattr WHERE id = ? ORDER BY name", obj)
-            return Item(unpack_attributes(row), target or b"", tuple(xattrs))
+            return ObjectMetadata(unpack_attributes(row), target or b"", tuple(xattrs))
         return None
 
     def roots(self) -> Iterator[tuple[int, bytes]]:
@@ -124,7 +124,7 @@ class Tree(NamespaceCopy):
             after = page[-1][0]
 
 
-def differences(old: Item, new: Item) -> list[str]:
+def differences(old: ObjectMetadata, new: ObjectMetadata) -> list[str]:
     """Return the aspects in which two objects differ, such as ``mode`` or ``contents``.
 
     Contents are compared by root hash, because ransomware can preserve modification times.
@@ -158,7 +158,7 @@ class Change(NamedTuple):
         return path_text(self.path) + "/" * (self.is_directory and bool(self.path))
 
 
-def pairs(old: Tree, new: Tree, tops: Pair, names: list[bytes]) -> Iterator[Pair]:
+def pairs(old: SubtreeCopy, new: SubtreeCopy, tops: Pair, names: list[bytes]) -> Iterator[Pair]:
     """Walk two trees in name order, and yield the pair of object ids at each path, with None for a missing one.
 
     ``names`` must start as the path of ``tops``.  It is updated in place to the path of the pair being yielded.
@@ -183,7 +183,7 @@ def pairs(old: Tree, new: Tree, tops: Pair, names: list[bytes]) -> Iterator[Pair
             levels.append(below(objects.get(0), objects.get(1)))
 
 
-def changes(old: Tree, new: Tree, path: Path, tops: Pair, links: dict[int, int]) -> Iterator[Change]:
+def changes(old: SubtreeCopy, new: SubtreeCopy, path: Path, tops: Pair, links: dict[int, int]) -> Iterator[Change]:
     """Yield all changes at and below ``path``.  ``tops`` holds the ids at that path in the two trees.
 
     ``links`` is filled with a map from old files to their unchanged new counterparts, where either has hard links.

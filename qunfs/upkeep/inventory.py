@@ -12,7 +12,10 @@ from typing import Final
 
 from qunfs.blocks import tree
 from qunfs.blocks.names import HOLE
+from qunfs.compat.old_names import attributes_of
 from qunfs.scan.namespace_database import ScanDatabase
+
+__getattr__ = attributes_of(__name__)
 
 _SCHEMA: Final = (
     "CREATE TABLE root (name BLOB, depth INTEGER, id INTEGER, PRIMARY KEY (name, depth, id)) WITHOUT ROWID",
@@ -31,7 +34,7 @@ SELECT DISTINCT id FROM hurt JOIN root USING (name, depth) ORDER BY id LIMIT ?
 _IDS_TOGETHER: Final = 1024
 
 
-class Inventory(ScanDatabase):
+class BlockInventory(ScanDatabase):
     """A scan database with additional tables for the files' roots and blocks."""
 
     def __init__(self, n: int) -> None:

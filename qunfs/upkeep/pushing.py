@@ -15,7 +15,7 @@ from typing import Final
 
 import trio
 
-from qunfs.blocks.draft import Draft, Version
+from qunfs.blocks.draft import ContentsVersion, FileDraft
 from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.compat.old_names import attributes_of
@@ -79,7 +79,7 @@ class _AnchorFile:
         self._service, self._name = service, b".qunfs-push-" + store.hex().encode()
         self._obj = 0
 
-    async def hold(self, version: Version, stored: int) -> None:
+    async def hold(self, version: ContentsVersion, stored: int) -> None:
         if not self._obj:
             made = await self._service.create(SUPERUSER, ROOT, self._name, createmode3.GUARDED, sattr3(mode=0o600))
             _expect(made.status)
@@ -186,7 +186,7 @@ class _Push:
         self._store.detach(obj)
 
     async def _send(self, obj: int, fd: int | None, attributes: fattr3) -> None:
-        draft, stored, holes = Draft(self._vault), time.time_ns(), 0
+        draft, stored, holes = FileDraft(self._vault), time.time_ns(), 0
         for offset, data in () if fd is None else _data_of(fd, attributes.size):
             if draft.weight >= STEP_BYTES and attributes.size > STEP_BYTES:
                 holes += await self._store_blocks(draft, draft.size)
@@ -197,7 +197,7 @@ class _Push:
         holes += await self._store_blocks(draft, attributes.size)
         _expect((await self._service.push(SUPERUSER, obj, attributes.ctime, draft.base.root, stored, holes)).status)
 
-    async def _store_blocks(self, draft: Draft, size: int) -> int:
+    async def _store_blocks(self, draft: FileDraft, size: int) -> int:
         """Store a draft's blocks on the block servers, and return how many holes (all-zero blocks) that adds."""
         try:
             version = await draft.store(size, cached=False)

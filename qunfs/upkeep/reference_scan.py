@@ -27,7 +27,7 @@ from qunfs.scan.histories import TOGETHER, histories_of, is_at_rest
 from qunfs.scan.lagging import settle as settle_object
 from qunfs.scan.object_lists import Census
 from qunfs.scan.walk import SUPERUSER, Walk, attributes_in, replies
-from qunfs.upkeep.inventory import Inventory
+from qunfs.upkeep.inventory import BlockInventory
 from qunfs.upkeep.server_group import READ_TOGETHER, BlockServerGroup
 
 _TOGETHER: Final = DEFAULT_LIMITS.queries_per_message_max
@@ -46,7 +46,7 @@ class ReferenceScan:
     core: QuClient
     holders: BlockServerGroup
     seal: ContentsCipher
-    inventory: Inventory
+    inventory: BlockInventory
     progress: Progress
     lacks_nodes: bool = False
     """True if a file's hash tree has a node that no block server has returned."""
@@ -89,7 +89,7 @@ class ReferenceScan:
 
         The second read is needed because a file may have changed, and its old blocks been collected, since the first.
         """
-        with Inventory(self.holders.quorums.n) as present:
+        with BlockInventory(self.holders.quorums.n) as present:
             again = replace(self, inventory=present, progress=lambda *_: None)
             present.note_listed(self.inventory.hurt(-1))
             await again._read_files("listed", again._note)

@@ -12,7 +12,7 @@ from qunfs.blocks.messages import NAMES_MAX
 from qunfs.compat.old_names import attributes_of
 from qunfs.fsck.findings import FINDINGS_MAX, Fault, Kind, RepairStatus, Report
 from qunfs.upkeep.reference_scan import ReferenceScan
-from qunfs.upkeep.server_group import READ_TOGETHER, Copies, left_out_lines
+from qunfs.upkeep.server_group import READ_TOGETHER, BlockCopies, left_out_lines
 
 __getattr__ = attributes_of(__name__)
 
@@ -152,7 +152,7 @@ class Scrub:
                 self._liars.add(finding.server)
                 self.done.servers[finding.server].trouble = f"it lies: {finding.text}"
 
-    def _is_sound(self, copies: Copies) -> bool:
+    def _is_sound(self, copies: BlockCopies) -> bool:
         if copies.sealed is None:
             return False
         try:
@@ -161,30 +161,30 @@ class Scrub:
             return False
         return True
 
-    def _count(self, copies: Copies) -> None:
+    def _count(self, copies: BlockCopies) -> None:
         for server in copies.servers:
             self.done.servers[server].good += 1
         for server in placing.preference(copies.name, self._n)[: self._wanted]:
             self.done.servers[server].lacking += server not in copies.servers
 
-    def _lacks(self, copies: Copies) -> int:
+    def _lacks(self, copies: BlockCopies) -> int:
         """Return how many more copies a block needs, not counting the copies on proven liars."""
         return self._wanted - len(copies.servers - self._liars)
 
-    def _takers(self, copies: Copies) -> list[int]:
+    def _takers(self, copies: BlockCopies) -> list[int]:
         """Return the servers that should get a copy: all preferred ones without one, and others as needed."""
         order = placing.preference(copies.name, self._n)
         unfit = copies.servers | self._holders.left_out.keys()
         able = [server for server in order if server not in unfit and not self.done.servers[server].trouble]
         return able[: max(self._lacks(copies), len(set(able) & set(order[: self._wanted])))]
 
-    async def mend(self, blocks: Sequence[Copies]) -> None:
+    async def mend(self, blocks: Sequence[BlockCopies]) -> None:
         """Create the missing copies of blocks.
 
         The loop ends because in each round a server either stores its share or is given no more.
         """
         while True:
-            shares: defaultdict[int, list[Copies]] = defaultdict(list)
+            shares: defaultdict[int, list[BlockCopies]] = defaultdict(list)
             for copies in blocks:
                 for server in self._takers(copies):
                     shares[server].append(copies)
@@ -194,7 +194,7 @@ class Scrub:
             await self._holders.each(partial(self._give, shares), size / _BYTES_PER_S_MIN)
             self._note_liars()
 
-    async def _give(self, shares: Mapping[int, Sequence[Copies]], server: int) -> None:
+    async def _give(self, shares: Mapping[int, Sequence[BlockCopies]], server: int) -> None:
         """Store a server's share of the new copies, and read them back to verify them."""
         held, share = self.done.servers[server], shares.get(server, ())
         blocks = {copies.name: copies.sealed for copies in share if copies.sealed is not None}

@@ -25,7 +25,7 @@ _ROUND_TRIP_S: Final = 0.25
 
 
 @dataclass(slots=True)
-class Copies:
+class BlockCopies:
     """The servers that have a copy of a block, and the block's encrypted bytes if it was read."""
 
     name: bytes
@@ -107,9 +107,9 @@ class BlockServerGroup:
         if not is_gone(self.quorums, self.quorums.n - len(self.left_out)):
             raise LocalError(f"too few block servers answer ({self.reasons()}); see: qunfs status")
 
-    async def claims(self, names: Sequence[bytes]) -> list[Copies]:
+    async def claims(self, names: Sequence[bytes]) -> list[BlockCopies]:
         """Return, for each block, the servers that claim to have it.  The blocks are not read."""
-        found = [Copies(name) for name in names]
+        found = [BlockCopies(name) for name in names]
 
         async def ask(server: int) -> None:
             for copies, has in zip(found, await self.blocks.has(server, names), strict=True):
@@ -119,13 +119,13 @@ class BlockServerGroup:
         await self.each(ask)
         return found
 
-    async def read(self, names: Sequence[bytes]) -> list[Copies]:
+    async def read(self, names: Sequence[bytes]) -> list[BlockCopies]:
         """Read each block from all servers, and return which servers have a valid copy.
 
         A result without bytes means that the block is certainly lost.  Raises LocalError if too few servers reply to be
         sure.
         """
-        found = [Copies(name) for name in names]
+        found = [BlockCopies(name) for name in names]
 
         async def ask(server: int) -> None:
             for copies, sealed in zip(found, await self.blocks.get_from(server, names), strict=True):

@@ -5,10 +5,11 @@ and a *commit* (one SETATTR to the replicas) makes it clean again. docs/internal
 
 * ``open_file.py``, ``files.py``: the state of one open file (``OpenFile``), and the table of open files
   (``FileTable``).
-* ``commits.py``: the commit logic (``Contents``).  Its subclasses are in ``local.py`` and ``replicated.py``.
+* ``commits.py``: the commit logic (``ContentsBackend``).  Its subclasses are in ``local_backend.py`` and
+  ``replicated_backend.py``.
 * ``content_store.py``, ``power_cuts.py``: file data on the client's own disk (``ContentStore``), and crash recovery.
 * ``inodes.py``, ``name_cache.py``, ``namespace.py``: cached attributes and names; create, link, remove and rename.
 * ``write_back.py``, ``journal.py``: the queue of updates that are acknowledged before they are sent.
 * ``write_errors.py``: acknowledged writes that were lost, and how programs are notified of them.
-* ``locking.py``: the commits and cache invalidation that file locks require.
+* ``lock_coherence.py``: the commits and cache invalidation that file locks require.
 """

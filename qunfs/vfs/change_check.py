@@ -6,7 +6,7 @@ from collections.abc import Collection
 from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
-from qunfs.protocol.client.recheck import KeptAnswer
+from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.vfs.open_file import OpenFile
 from qunfs.vfs.root_hashes import root_ctime
@@ -17,7 +17,7 @@ class ChangeCheck:
 
     def __init__(self, service: MetadataService) -> None:
         self._service = service
-        self._last_replies: dict[int, KeptAnswer] = {}
+        self._last_replies: dict[int, CachedAnswer] = {}
 
     def keep_only(self, objects: Collection[int]) -> None:
         """Discard the cached replies for all objects except ``objects``."""
@@ -32,7 +32,8 @@ class ChangeCheck:
         """
         if recheck := getattr(self._service.core, "recheck", None):
             kept = [
-                self._last_replies.get(file.object) or KeptAnswer(query_call(file.opener, "attr.getattr", file.object))
+                self._last_replies.get(file.object)
+                or CachedAnswer(query_call(file.opener, "attr.getattr", file.object))
                 for file in files
             ]
             with contextlib.suppress(QunfsError):

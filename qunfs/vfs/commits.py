@@ -20,7 +20,7 @@ from qunfs.vfs.content_store import ContentStore, read_all
 from qunfs.vfs.errors import FAILURES, StatusError
 from qunfs.vfs.files import FileTable, mode_once_written
 from qunfs.vfs.open_file import NEXT_PART_S, Handle, OpenFile
-from qunfs.vfs.write_errors import LocalLoss, LossNotes
+from qunfs.vfs.write_errors import LocalLoss, LostWriteFlags
 
 _POLL_S: Final = 0.002
 _PARTS_MAX: Final = 64
@@ -28,13 +28,13 @@ _PARTS_MAX: Final = 64
 _COPIED_BYTES: Final = 1024 * 1024
 
 
-class Contents(ABC):
+class ContentsBackend(ABC):
     """Abstract storage backend for file data.  One instance serves all files of a mount or NFS server.
 
     The implementations are ``LocalContents`` and ``ReplicatedContents``.
     """
 
-    def __init__(self, store: ContentStore, files: FileTable, notes: LossNotes) -> None:
+    def __init__(self, store: ContentStore, files: FileTable, notes: LostWriteFlags) -> None:
         self._store, self._files, self._notes = store, files, notes
         self._kernel, self._errors = files.kernel, files.errors
 

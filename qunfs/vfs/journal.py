@@ -3,7 +3,7 @@
 ::
 
     qunfs mount journal 3 BOOT      header line: the format, then the machine's boot id or the word "sealed"
-    length, CRC-32, record ...      see qunfs/delegation/backlog.py
+    length, CRC-32, record ...      see qunfs/delegation/write_back_queue.py
 
 A running mount never syncs the journal. After a power cut it could therefore hold updates that were applied long ago,
 and replaying them would undo later ones.  So a journal is valid only until the machine restarts or the disk is
@@ -23,7 +23,7 @@ from typing import Final
 import msgpack
 
 from qunfs.base.paths import sync_directory
-from qunfs.delegation.backlog import Backlog
+from qunfs.delegation.write_back_queue import Backlog
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.vfs.power_cuts import PowerCuts, boot_id
 

@@ -60,7 +60,7 @@ Mark: TypeAlias = tuple[int, int]
 """A directory's epoch (new after a remote change) and eviction count, to check that listing pages belong together."""
 
 
-class Binding(NamedTuple):
+class CachedName(NamedTuple):
     """A confirmed mapping from a name to an object id, or to ABSENT."""
 
     object: int
@@ -71,7 +71,7 @@ class Binding(NamedTuple):
 
 
 @dataclass(eq=False, slots=True)
-class _Update:
+class _DirectoryChange:
     """A new state of a directory, usually from this mount's own update: its attributes and the names that changed."""
 
     after: fattr3
@@ -93,7 +93,7 @@ class _Directory:
     patience: int = PATIENCE_MIN
     """Number of failed lookups that remain until the directory is listed."""
     patience_next: int = PATIENCE_MIN * 2
-    early: dict[int, _Update] = field(default_factory=dict)
+    early: dict[int, _DirectoryChange] = field(default_factory=dict)
     """Updates whose replies arrived ahead of an earlier update's, keyed by the directory's ctime before the update."""
 
 
@@ -140,7 +140,7 @@ class NameCache:
 
     # --- confirmed bindings -------------------------------------------------------------------------------------------
 
-    def known(self, directory: int, name: bytes) -> Binding | None:
+    def known(self, directory: int, name: bytes) -> CachedName | None:
         """Return the name's binding if it was confirmed within the entry timeout, or else None."""
         known = self._directories.get(directory)
         if known is None or known.early or known.asked + self._lifetime_s <= self._now():
@@ -157,7 +157,7 @@ class NameCache:
         else:
             return None
         self._directories.move_to_end(directory)
-        return Binding(obj, known.asked, known.sticky)
+        return CachedName(obj, known.asked, known.sticky)
 
     def saw(self, attributes: fattr3, asked: float) -> None:
         """Record a directory's attributes: the same ctime confirms its cached names, a newer one unconfirms them."""
@@ -214,14 +214,14 @@ class NameCache:
                 self.found(wcc.after, names.items(), asked)
             return
         elif known.ctime < wcc.before.ctime and directory in self._updating:
-            known.early[wcc.before.ctime] = _Update(wcc.after, asked, names)
+            known.early[wcc.before.ctime] = _DirectoryChange(wcc.after, asked, names)
             if len(known.early) > EARLY_MAX:
                 self._stop_waiting(known)
         elif known.ctime == wcc.before.ctime:
-            self._follow(known, _Update(wcc.after, asked, names))
+            self._follow(known, _DirectoryChange(wcc.after, asked, names))
             return
         elif known.ctime < wcc.after.ctime:
-            self._start_epoch(known, _Update(wcc.after, asked, names))
+            self._start_epoch(known, _DirectoryChange(wcc.after, asked, names))
             return
         else:  # A newer state of the directory was seen before this reply arrived.
             self.found(wcc.after, names.items(), asked)
@@ -267,7 +267,7 @@ class NameCache:
     def _confirm(self, known: _Directory, attributes: fattr3, asked: float) -> bool:
         """Process a directory's attributes, and return whether their ctime then matches the cached state."""
         if attributes.ctime > known.ctime and attributes.fileid not in self._updating:
-            self._start_epoch(known, _Update(attributes, asked, {}))
+            self._start_epoch(known, _DirectoryChange(attributes, asked, {}))
         if attributes.ctime != known.ctime:
             return False
         if asked > known.asked:
@@ -278,19 +278,19 @@ class NameCache:
         """Stop waiting for a missing update, which must be another client's, and unconfirm the earlier names."""
         self._start_epoch(known, max(known.early.values(), key=lambda update: update.after.ctime))
 
-    def _start_epoch(self, known: _Directory, update: _Update) -> None:
+    def _start_epoch(self, known: _Directory, update: _DirectoryChange) -> None:
         known.epoch, known.whole, known.losses = next(self._epochs), False, 0
         known.early.clear()
         known.asked = update.asked
         self._move(known, update)
 
-    def _follow(self, known: _Directory, update: _Update | None) -> None:
+    def _follow(self, known: _Directory, update: _DirectoryChange | None) -> None:
         """Apply an update to the cached directory, followed by the out-of-order updates that waited for it."""
         while update is not None:
             self._move(known, update)
             update = known.early.pop(known.ctime, None)
 
-    def _move(self, known: _Directory, update: _Update) -> None:
+    def _move(self, known: _Directory, update: _DirectoryChange) -> None:
         after = update.after
         known.ctime, known.sticky = after.ctime, bool(after.mode & _STICKY)
         if update.asked > known.asked:

@@ -21,7 +21,7 @@ from typing import Final
 
 import trio
 
-from qunfs.blocks.draft import Draft
+from qunfs.blocks.draft import FileDraft
 from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.protocol.model.operation import Credentials
@@ -99,7 +99,7 @@ class BaseVersion:
 class ReplicatedState:
     """The state of an open file whose data is stored on the block servers."""
 
-    draft: Draft
+    draft: FileDraft
     root_ctime: int | None = None
     """A ctime at which the file had the root hash that the uncommitted writes build on, or None if none is known."""
     basis: BaseVersion | None = None
@@ -109,7 +109,7 @@ class ReplicatedState:
     """While the kernel may send more parts of an append, an event set when the next arrives or the wait ends."""
     has_returned: Callable[[], bool] = lambda: False
     """Callback that returns whether the write(2) call of an append that the kernel split is known to have finished."""
-    queued: Draft | None = field(default=None, kw_only=True)
+    queued: FileDraft | None = field(default=None, kw_only=True)
     """Without ``-o writeback``, a copy of the writes of a queued commit, kept until the replicas accept it."""
     is_provisional: bool = field(default=False, kw_only=True)
     """True if the version that the writes build on includes appends still queued, whose offset may yet change."""
@@ -176,7 +176,7 @@ class OpenFile:
         return self.attributes
 
     @property
-    def draft(self) -> Draft | None:
+    def draft(self) -> FileDraft | None:
         """The draft (base version plus uncommitted writes) of a replicated file, or None for any other file."""
         return None if self.replicated is None else self.replicated.draft
 
@@ -366,7 +366,7 @@ class OpenFile:
         """Reject writes of mapped pages that are still in flight, because a lock has been lost."""
         self.discards += 1
 
-    def become_replicated(self, draft: Draft) -> ReplicatedState:
+    def become_replicated(self, draft: FileDraft) -> ReplicatedState:
         """Switch the file to replicated contents.  Close any local content file, which a truncation made obsolete."""
         self.lose_contents()
         state = self.replicated = ReplicatedState(draft)

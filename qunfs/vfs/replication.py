@@ -7,13 +7,13 @@ from pathlib import Path
 
 import trio
 
-from qunfs.blocks import buffers
+from qunfs.blocks import malloc_tuning
 from qunfs.blocks.cache import DISK_BYTES, BlockCache
-from qunfs.blocks.encrypted_store import EncryptedStore, Servers, SpaceReporter
+from qunfs.blocks.encrypted_store import BlockStorage, EncryptedStore, SpaceReporter
 from qunfs.blocks.encryption import ContentsCipher
 from qunfs.cluster.times import DEFAULT_TIMES
 from qunfs.driver.nurseries import background
-from qunfs.vfs.write_back import Outbox
+from qunfs.vfs.write_back import QueuedBlockUploader
 from qunfs.vfs.write_errors import UnsavedFileList
 
 Room = Callable[[], tuple[int, int] | None]
@@ -24,7 +24,7 @@ Room = Callable[[], tuple[int, int] | None]
 class BlockAccess:
     """The connections, encryption key and settings needed to use a cluster's block servers."""
 
-    servers: Servers
+    servers: BlockStorage
     seal: ContentsCipher
     room: Room
     cache_bytes: int = DISK_BYTES
@@ -33,13 +33,13 @@ class BlockAccess:
     grace_s: Callable[[], float] = lambda: DEFAULT_TIMES.gc_grace_s
     """Callback that returns the gc grace period: the seconds for which unreferenced blocks are sure to be kept."""
     gauge: SpaceReporter | None = None
-    for_shortening: Servers | None = None
-    for_queue: Servers | None = None
+    for_shortening: BlockStorage | None = None
+    for_queue: BlockStorage | None = None
     """The same block servers, for the blocks of commits in the write-back queue, which are sent before all others."""
 
 
 @dataclass(frozen=True, slots=True)
-class Replication:
+class RunningBlockAccess:
     """Block server access for a running front end, with an open block cache and a nursery for background tasks."""
 
     vault: EncryptedStore
@@ -53,8 +53,8 @@ class Replication:
 
 @contextlib.asynccontextmanager
 async def replicating(
-    access: BlockAccess | None, folder: Path, outbox: Outbox | None = None, *, for_mount: bool = False
-) -> AsyncIterator[Replication | None]:
+    access: BlockAccess | None, folder: Path, outbox: QueuedBlockUploader | None = None, *, for_mount: bool = False
+) -> AsyncIterator[RunningBlockAccess | None]:
     """Open the block cache in a contents folder and yield a Replication, or None if contents are local.
 
     Only a mount keeps a list of unsaved files, because NFS clients resend their writes after a server crash.
@@ -62,7 +62,7 @@ async def replicating(
     if access is None:
         yield None
         return
-    buffers.keep_freed()
+    malloc_tuning.keep_freed()
     with (
         contextlib.closing(BlockCache(folder, access.cache_bytes)) as cache,
         contextlib.closing(UnsavedFileList(folder)) if for_mount else contextlib.nullcontext() as unsaved,
@@ -71,4 +71,6 @@ async def replicating(
             vault = EncryptedStore(
                 access.servers, access.seal, cache, access.for_shortening, None if outbox is None else outbox.find
             )
-            yield Replication(vault, access.room, nursery, access.may_write, access.grace_s, access.gauge, unsaved)
+            yield RunningBlockAccess(
+                vault, access.room, nursery, access.may_write, access.grace_s, access.gauge, unsaved
+            )

@@ -16,9 +16,9 @@ from typing import Final
 
 import trio
 
-from qunfs.blocks.draft import Draft, Version
+from qunfs.blocks.draft import ContentsVersion, FileDraft
 from qunfs.blocks.encrypted_store import EncryptedStore
-from qunfs.delegation.backlog import Entry
+from qunfs.delegation.write_back_queue import Entry
 from qunfs.driver.holder import LeaseHoldingClient
 from qunfs.nfs.calls import changes_of
 from qunfs.nfs.contents import CONTENTSres, new_root
@@ -35,7 +35,7 @@ from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import FileTable
 from qunfs.vfs.open_file import OpenFile, ReplicatedState
 from qunfs.vfs.replication import BlockAccess
-from qunfs.vfs.write_back import NotQueued, Outbox, OutboxAdapter
+from qunfs.vfs.write_back import CommitQueueAdapter, NotQueued, QueuedBlockUploader
 
 _CACHED_BYTES_MAX: Final = 8 * 1024 * 1024
 """Largest commit whose blocks are cached.  A larger one is a streaming write, and would only evict other blocks."""
@@ -97,9 +97,9 @@ class RootCommitter:
             return file.replicated
         if file.dirty:
             self._files.errors.add(file.object, StatusError(nfsstat3.NFS3ERR_REMOTE))
-        return file.become_replicated(Draft(self._vault))
+        return file.become_replicated(FileDraft(self._vault))
 
-    def draft_of(self, file: OpenFile) -> Draft:
+    def draft_of(self, file: OpenFile) -> FileDraft:
         return self.state_of(file).draft
 
     async def follow(self, file: OpenFile, who: Credentials) -> bool:
@@ -122,7 +122,7 @@ class RootCommitter:
             with may_give_up():
                 await file.replicated.sending.wait()
         if file.replicated is not None or self._belongs_in_blocks(file, attributes):
-            self._rebase(file, Version(root, attributes.size), attributes.ctime)
+            self._rebase(file, ContentsVersion(root, attributes.size), attributes.ctime)
         return True
 
     def use_cached(self, file: OpenFile, who: Credentials, attributes: fattr3, asked: float) -> bool:
@@ -133,10 +133,10 @@ class RootCommitter:
         if self._files.write_back.is_unsent(file.object) or not self._belongs_in_blocks(file, attributes):
             return False
         self._files.learn(attributes, asked)
-        self._rebase(file, Version(root, attributes.size), attributes.ctime)
+        self._rebase(file, ContentsVersion(root, attributes.size), attributes.ctime)
         return True
 
-    async def has_moved_on(self, file: OpenFile, who: Credentials, base: Version, error: OSError) -> bool:
+    async def has_moved_on(self, file: OpenFile, who: Credentials, base: ContentsVersion, error: OSError) -> bool:
         """Return whether an EIO may only mean that gc deleted version ``base``.  If so, a newer one is now in use."""
         if error.errno != errno.EIO or file.removed:
             return False
@@ -151,7 +151,7 @@ class RootCommitter:
             return attributes.store == REPLICATED
         return file.local.fd is None and not self._contents.has(file.object)
 
-    def _rebase(self, file: OpenFile, version: Version, ctime: int) -> None:
+    def _rebase(self, file: OpenFile, version: ContentsVersion, ctime: int) -> None:
         state = self.state_of(file)
         draft = state.draft
         if state.root_ctime is not None and (file.removed or ctime < state.root_ctime):
@@ -187,7 +187,7 @@ class RootCommitter:
             if appended and not self._may_queue_appends(file, new):
                 return False
             sealed = appended and self._vault.seal.seal(appended)
-            service = self._service.through(OutboxAdapter(outbox, batch.sealed, sealed))
+            service = self._service.through(CommitQueueAdapter(outbox, batch.sealed, sealed))
             new = new._replace(size=version.size, store=REPLICATED, generation=None)
             now_ns, holes = self._files.now_ns(), draft.more_holes
             status, wcc = await service.commit(who, file.object, new, base, version.root, now_ns, None, holes)
@@ -229,7 +229,7 @@ class RootCommitter:
         has_time_of_write = new.wrote and new.mtime == file.mtime
         for lost in range(ATTEMPTS):
             asked = self._files.inodes.now()
-            base, version, holes = None, Version(), 0
+            base, version, holes = None, ContentsVersion(), 0
             if size != 0:
                 draft = self.draft_of(file)
                 base = draft.base
@@ -262,7 +262,7 @@ class RootCommitter:
                 whole, stored = {}, self._files.now_ns()
         raise StatusError(nfsstat3.NFS3ERR_JUKEBOX)
 
-    async def _send(self, file: OpenFile, update: _Update, version: Version, asked: float) -> SETATTR3res:
+    async def _send(self, file: OpenFile, update: _Update, version: ContentsVersion, asked: float) -> SETATTR3res:
         status, wcc = result = await update()
         if status is nfsstat3.NFS3_OK:
             if wcc.after is None:
@@ -270,7 +270,9 @@ class RootCommitter:
             self._committed(file, version, wcc.after, asked)
         return result
 
-    async def _send_appends(self, file: OpenFile, update: _Update, version: Version, asked: float) -> SETATTR3res:
+    async def _send_appends(
+        self, file: OpenFile, update: _Update, version: ContentsVersion, asked: float
+    ) -> SETATTR3res:
         """Send a commit with appends from a separate task, which keeps the file's lock even if the caller aborts.
 
         Only the reply shows whether the appends must be retried.  The contents cannot show it, because another mount
@@ -303,11 +305,11 @@ class RootCommitter:
             raise result
         return result
 
-    def _committed(self, file: OpenFile, version: Version, attributes: fattr3, asked: float) -> None:
+    def _committed(self, file: OpenFile, version: ContentsVersion, attributes: fattr3, asked: float) -> None:
         """Record a successful or queued commit: base further writes on the new version, and update the caches."""
         was_local = file.replicated is None
         # Bypass state_of(), which would record this client's own truncation as a loss of local writes.
-        state = file.replicated or file.become_replicated(Draft(self._vault))
+        state = file.replicated or file.become_replicated(FileDraft(self._vault))
         state.draft.begin_at(version)
         state.root_ctime = attributes.ctime
         self._files.learn(attributes, asked)
@@ -377,8 +379,8 @@ class AppendRetrier:
         status, attributes, root = await ask_for_root(self._service, old.home, old.credentials)
         if status is not nfsstat3.NFS3_OK or attributes is None:
             raise StatusError(status)
-        draft = Draft(self._vault)
-        draft.begin_at(Version(root, attributes.size))
+        draft = FileDraft(self._vault)
+        draft.begin_at(ContentsVersion(root, attributes.size))
         draft.append(self._vault.seal.open(entry.appended))
         version, batch = await draft.seal()
         changes = changes_of(sattr3(size=version.size, wrote=True, store=REPLICATED))
@@ -397,14 +399,14 @@ class AppendRetrier:
         backlog.repeat(new, batch.sealed)
 
 
-def outbox_of(client: LeaseHoldingClient | None, access: BlockAccess | None) -> Outbox | None:
+def outbox_of(client: LeaseHoldingClient | None, access: BlockAccess | None) -> QueuedBlockUploader | None:
     """Create the uploader for queued commits' blocks, or return None if contents are local or nothing is queued."""
     if client is None or access is None:
         return None
     space = (lambda: math.inf) if access.gauge is None else access.gauge.space
     # Use an encrypted store without a cache, because the uploader outlives the mount's block cache.
     repeating = AppendRetrier(client, EncryptedStore(access.servers, access.seal))
-    return Outbox(client, access.for_queue or access.servers, space, access.grace_s, repeating.repeat)
+    return QueuedBlockUploader(client, access.for_queue or access.servers, space, access.grace_s, repeating.repeat)
 
 
 async def after_losing(service: MetadataService, who: Credentials, obj: int, lost: int, attempt_s: float) -> None:

@@ -17,11 +17,11 @@ from typing import Final, TypeVar
 
 import trio
 
-from qunfs.blocks.encrypted_store import Servers
-from qunfs.delegation.backlog import Entry
+from qunfs.blocks.encrypted_store import BlockStorage
 from qunfs.delegation.commit_timestamps import NEVER, oldest_stamp, stamped
 from qunfs.delegation.holder import Mode
-from qunfs.delegation.sender import DRAIN_S
+from qunfs.delegation.write_back_queue import Entry
+from qunfs.delegation.write_back_sender import DRAIN_S
 from qunfs.driver.holder import LeaseHoldingClient
 from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.calls import fattr3_of
@@ -69,13 +69,13 @@ class NotQueued(Exception):
     """The commit could not be queued and had no effect.  The caller must send it to the replicas directly."""
 
 
-class Outbox:
+class QueuedBlockUploader:
     """The uploader for the blocks of queued commits.  :meth:`run` must be active while the queue is being sent."""
 
     def __init__(
         self,
         client: LeaseHoldingClient,
-        servers: Servers,
+        servers: BlockStorage,
         space: Callable[[], float],
         grace_s: Callable[[], float],
         repeat: Callable[[Entry, int], Awaitable[None]],
@@ -199,10 +199,10 @@ class Outbox:
         self._limit_bytes = min(max(allowed, _QUEUED_BYTES_MIN), CARRIED_MAX)
 
 
-class OutboxAdapter:
+class CommitQueueAdapter:
     """An adapter for ``MetadataService`` that puts one commit and its blocks in the write-back queue, unsent."""
 
-    def __init__(self, outbox: Outbox, blocks: dict[bytes, bytes], appended: bytes) -> None:
+    def __init__(self, outbox: QueuedBlockUploader, blocks: dict[bytes, bytes], appended: bytes) -> None:
         self._outbox, self._blocks, self._appended = outbox, blocks, appended
 
     async def update(self, call: Call) -> bytes:
@@ -216,7 +216,10 @@ class WriteBack:
     """A mount's queue of acknowledged but unsent updates.  Nothing is queued unless the client holds delegations."""
 
     def __init__(
-        self, client: LeaseHoldingClient | None = None, mode: Mode = Mode.NONE, outbox: Outbox | None = None
+        self,
+        client: LeaseHoldingClient | None = None,
+        mode: Mode = Mode.NONE,
+        outbox: QueuedBlockUploader | None = None,
     ) -> None:
         self.client = client
         self.outbox: Final = outbox
@@ -252,7 +255,7 @@ class WriteBack:
         while self._lost_at_start:
             to(self._lost_at_start.pop())
 
-    def outbox_for(self, obj: int, size: int, *, is_empty: bool) -> Outbox | None:
+    def outbox_for(self, obj: int, size: int, *, is_empty: bool) -> QueuedBlockUploader | None:
         """Return the block uploader if this commit is likely to be queued, or else None.
 
         In write-through mode, only the commit of a file that was empty is queued, and only within :meth:`deferring`.
@@ -381,7 +384,7 @@ async def _resign(client: LeaseHoldingClient) -> None:
 
 @contextlib.asynccontextmanager
 async def writing_back(
-    client: LeaseHoldingClient | None, mode: Mode, folder: Path, tag: bytes, outbox: Outbox | None = None
+    client: LeaseHoldingClient | None, mode: Mode, folder: Path, tag: bytes, outbox: QueuedBlockUploader | None = None
 ) -> AsyncIterator[WriteBack]:
     """Enable delegations and the journal for the duration of the block.  Raises LocalError.
 

@@ -91,7 +91,7 @@ class LocalLoss(Enum):
 
 
 @dataclass(slots=True)
-class _Loss:
+class _LostWrites:
     """The lost writes of one file, and how far the loss has been reported."""
 
     reason: OSError
@@ -114,10 +114,10 @@ class WriteErrors:
     def __init__(self, failed_syncs: set[int]) -> None:
         """Create an empty record that drains ``failed_syncs``, where sync threads put objects whose fsync failed."""
         self._failed_syncs = failed_syncs
-        self._losses: OrderedDict[int, _Loss] = OrderedDict()
+        self._losses: OrderedDict[int, _LostWrites] = OrderedDict()
         self._count = 0
 
-    def _all(self) -> OrderedDict[int, _Loss]:
+    def _all(self) -> OrderedDict[int, _LostWrites]:
         """Return all losses by object id, after recording any new failures from the sync threads."""
         while self._failed_syncs:
             self._add(self._failed_syncs.pop(), OSError(errno.EIO, _DISK_FAILED), LocalLoss.ON_DISK, False)
@@ -138,7 +138,7 @@ class WriteErrors:
             if isinstance(error, StatusError) and error.status in _REPORTED_UNCHANGED
             else nfsstat3.NFS3ERR_IO
         )
-        loss = self._losses.get(obj) or _Loss(_without_traceback(error), status, [], set())
+        loss = self._losses.get(obj) or _LostWrites(_without_traceback(error), status, [], set())
         loss.reason, loss.status, loss.has_failed_a_directory, loss.is_noted = (
             _without_traceback(error),
             status,
@@ -284,7 +284,7 @@ def take_refused(folder: Path) -> int:
     return count
 
 
-class LossNotes:
+class LostWriteFlags:
     """A front end's loss notes: flags in a file's attributes that show all clients that the file has lost writes."""
 
     def __init__(

@@ -8,7 +8,7 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Begin, Type
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.model.quorum import threshold
-from qunfs.protocol.replica.life_numbers import LIFE_STEP, life_after
+from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, life_after
 from qunfs.protocol.replica.startup import Stage as Begun
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows

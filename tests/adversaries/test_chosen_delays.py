@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from qunfs.protocol.client.lateness import ALLOWED_S, ALLOWED_SHARE
+from qunfs.protocol.client.delay_budget import ALLOWED_S, ALLOWED_SHARE
 from qunfs.protocol.client.quorum_rpc import PROBE_MIN_S, SETTLE_MIN_S, QuorumRpc
 from qunfs.protocol.model.messages import BODY_HEADER, Type
 from qunfs.protocol.model.quorum import threshold

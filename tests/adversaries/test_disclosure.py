@@ -16,17 +16,17 @@ from qunfs.objects.locks import FENCED, UNDER
 from qunfs.objects.receipts import METHODS, ONCE
 from qunfs.objects.revocations import GUARDED, UNLESS, guard_of
 from qunfs.objects.state import ACCESS
+from qunfs.protocol.model.change_feed_pages import START
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.history import ZERO, Kind, LogicalTimestamp
 from qunfs.protocol.model.lease import TAKE, new_lease, object_of, pass_for_all
 from qunfs.protocol.model.messages import (
     Adopt,
-    AskNews,
     AskTurns,
     Begin,
+    ChangeFeedRequest,
     ClockQuestion,
-    Hold,
     Query,
     QueryItem,
     Recall,
@@ -34,13 +34,13 @@ from qunfs.protocol.model.messages import (
     StatusQuery,
     Sync,
     Type,
+    UpdatePauseRequest,
     Vouch,
 )
-from qunfs.protocol.model.news import START
 from qunfs.protocol.model.operation import CHAIN, GROUP, Call, Credentials, MethodClass, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
-from qunfs.protocol.model.protocols import PROTOCOL
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.state_machine import Origin
 from tests.delegation.calls import DIR, FILE, NEW, SERVERS, USER, file, setxattr
@@ -197,7 +197,9 @@ class Spy:
                 yield Sync(obj, ZERO.lt, record.src, b"", True).pack(1)
         yield from [one.pack(1) for one in (Roll(0, 100), StatusQuery(), ClockQuestion(), Begin(0, 0, False))]
         yield Recall(0, 100, ()).pack(1)
-        yield from [one.pack(1) for one in (AskNews(START), Hold(True), Hold(False))]
+        yield from [
+            one.pack(1) for one in (ChangeFeedRequest(START), UpdatePauseRequest(True), UpdatePauseRequest(False))
+        ]
         yield AskTurns((NEW + SERVERS,), True).pack(1)
 
     def _query(self, method: str, objects: tuple[int, ...], argument: bytes, who: Credentials) -> None:

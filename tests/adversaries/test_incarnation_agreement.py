@@ -15,7 +15,7 @@ from qunfs.protocol.model.messages import (
     Type,
 )
 from qunfs.protocol.model.operation import Call
-from qunfs.protocol.replica.life_numbers import LIFE_STEP, life_after
+from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, life_after
 from qunfs.protocol.store.interface import MemoryRows
 from tests.adversaries.forgetting import Forgetting, announces, cut, without
 from tests.protocol.scripted import A, B

@@ -17,7 +17,7 @@ from qunfs.protocol.model.messages import (
     Type,
 )
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
-from qunfs.protocol.replica.life_numbers import LIFE_STEP
+from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP
 from qunfs.protocol.replica.state_machine import Origin, Send
 from tests.adversaries.forgetting import Forgetting, announces, heard_by_one, without
 from tests.protocol.scripted import A

@@ -13,7 +13,7 @@ from qunfs.protocol.model.messages import (
     Type,
 )
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted
-from qunfs.protocol.replica.life_numbers import LIFE_STEP, count_of
+from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, count_of
 from tests.adversaries.forgetting import Forgetting
 from tests.protocol.scripted import A
 

@@ -30,7 +30,7 @@ from qunfs.protocol.model.operation import Answer, Call
 from qunfs.protocol.model.parsing import number_untrusted, parse_to_server_untrusted
 from qunfs.protocol.model.quorum import mask_of, threshold
 from qunfs.protocol.replica.admission import Rights, Squash
-from qunfs.protocol.replica.learning import WHOLE, Learning
+from qunfs.protocol.replica.replica_rebuild import WHOLE, Learning
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore

@@ -24,7 +24,7 @@ from qunfs.protocol.model.parsing import number_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.acceptance import accept
 from qunfs.protocol.replica.state_machine import Origin
-from qunfs.protocol.store.held_object import HeldObject
+from qunfs.protocol.store.cached_object import HeldObject
 from qunfs.protocol.store.interface import Changes, MemoryRows, Redo
 from qunfs.protocol.store.version_tree import Version
 from qunfs.protocol.store.versions import VersionStore

@@ -5,7 +5,7 @@ from copy import deepcopy
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.messages import Begin, BeginReply, Type
 from qunfs.protocol.model.parsing import parse_reply_untrusted
-from qunfs.protocol.replica.life_numbers import MARK_BITS
+from qunfs.protocol.replica.incarnation_numbering import MARK_BITS
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.replica.state_machine import Origin
 from tests.adversaries.forgetting import Forgetting, cut, without

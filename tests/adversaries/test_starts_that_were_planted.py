@@ -7,7 +7,7 @@ import pytest
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.messages import Begin, BeginReply, Type
 from qunfs.protocol.model.parsing import parse_reply_untrusted
-from qunfs.protocol.replica.life_numbers import MARK_BITS
+from qunfs.protocol.replica.incarnation_numbering import MARK_BITS
 from qunfs.protocol.replica.state_machine import Origin
 from tests.adversaries.forgetting import Forgetting, Mail, heard_by_one, without
 from tests.protocol.scripted import A

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from qunfs.bench.harness.document import CONFIGURATION, MEASURED
+from qunfs.bench.harness.result_format import CONFIGURATION, MEASURED
 
 
 def record(workload: str, b: int | None = 1, ops_per_s: float = 100.0, **more: Any) -> dict[str, Any]:

@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.adversary import malevolent, malevolent_client, relentless
+from qunfs.adversary import adaptive_liars, malevolent, malevolent_client
 from qunfs.bench.harness.closed_loop import Schedule, run_loops
 from qunfs.bench.harness.latencies import unpacked
 from qunfs.bench.system import System
@@ -29,7 +29,9 @@ PATIENCE_S = 100.0
 
 
 def test_every_attack_has_a_name_and_a_line() -> None:
-    assert {name for name in ATTACKS if ATTACKS[name].by_servers} == relentless.KINDS.keys() | malevolent.KINDS.keys()
+    assert {
+        name for name in ATTACKS if ATTACKS[name].by_servers
+    } == adaptive_liars.KINDS.keys() | malevolent.KINDS.keys()
     for attack in ATTACKS.values():
         assert attack.description.endswith("."), attack.name
     assert "silent" not in USUAL

@@ -10,10 +10,10 @@ from types import SimpleNamespace
 import pytest
 
 from qunfs.bench.harness.cpu_usage import CpuSample
-from qunfs.bench.harness.document import as_text, document, read_all
-from qunfs.bench.harness.runs import ResourceSample, Timing, Window
+from qunfs.bench.harness.result_format import as_text, document, read_all
+from qunfs.bench.harness.runs import MeasurementInterval, ResourceSample, Timing
 from qunfs.bench.harness.servers import ServerSample
-from qunfs.bench.levels import faulty_mounts, turns
+from qunfs.bench.levels import fault_run_scheduler, faulty_mounts
 from qunfs.bench.levels.faults import FaultHadNoEffect
 from qunfs.bench.report import conclusions, html_page, levels, plots
 from qunfs.bench.report.html_page import page
@@ -231,12 +231,12 @@ def test_levels_take_turns_and_change_their_order_until_the_time_is_over():
         return {**one, "runs": one["runs"][:1]}
 
     given = ([Level(name=b) for b in range(3)], ["healthy", "dead"], {"": trial}, Timing(0, repeat=2, attempts=1), str)
-    *_, records = turns.rounds(*given)
+    *_, records = fault_run_scheduler.rounds(*given)
     assert " ".join(taken) == "0h 1h 2h 1d 2d 2h 1h 0h 2d 1d"
     assert [(one["b"], one["repeat"]) for one in records] == [(0, 2), (1, 2), (2, 2), (1, 2), (2, 2)]
-    assert len(list(turns.rounds(*given, until=0))) == 1
+    assert len(list(fault_run_scheduler.rounds(*given, until=0))) == 1
     taken.clear()
-    list(turns.rounds(*given, until=0, by_level=True))
+    list(fault_run_scheduler.rounds(*given, until=0, by_level=True))
     assert " ".join(taken) == "0h 1h 1d 2h 2d"
 
 
@@ -272,7 +272,7 @@ def test_a_server_that_dies_does_not_pass_for_a_disturbance():
     after = ResourceSample(
         CpuSample(1, busy_s=101, stolen_s=0, ours_s=31), [ServerSample(31, 1, {}), ServerSample(0, 0, {})]
     )
-    assert Window(2, 1, before).figures(after, [1], 1, 0, 0, {})["foreign_cpu"] == 0
+    assert MeasurementInterval(2, 1, before).figures(after, [1], 1, 0, 0, {})["foreign_cpu"] == 0
 
 
 def test_a_turn_that_its_fault_misses_costs_no_other_turn():
@@ -291,12 +291,12 @@ def test_a_turn_that_its_fault_misses_costs_no_other_turn():
 
     given, said = ([Level()], list(outcomes), {"PostMark": trial}, Timing(0, repeat=2, attempts=1), str), []
     left = copy.deepcopy(outcomes)
-    *_, records = turns.rounds(*given, on_miss=said.append)
+    *_, records = fault_run_scheduler.rounds(*given, on_miss=said.append)
     assert [(one["fault"], one["ops_per_s"]) for one in records] == [("healthy", 150), ("dead", 50)]
     assert len(said) == 3
     left = copy.deepcopy(outcomes)
     with pytest.raises(LocalError, match="round 1, PostMark, b=1, dead: too short"):
-        list(turns.rounds(*given))
+        list(fault_run_scheduler.rounds(*given))
 
 
 def test_a_fault_that_seems_to_speed_things_up_is_called_chance():

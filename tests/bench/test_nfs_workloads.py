@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.harness.closed_loop import Recorder, Schedule
+from qunfs.bench.harness.closed_loop import LatencyRecorder, Schedule
 from qunfs.bench.workloads.nfs_server.client import opened
 from qunfs.bench.workloads.nfs_server.workloads import Directory, Worker, check, contents
 from qunfs.bench.workloads.postmark import postmark_trace
@@ -61,7 +61,7 @@ def test_wrong_files_fail_the_check(tmp_path: Path, sizes: dict[str, int]) -> No
 
 @pytest.mark.parametrize(("counts_first", "counted"), [(False, 1), (True, 2)])
 def test_the_first_operation_of_the_window_can_count(counts_first: bool, counted: int) -> None:
-    recorder = Recorder(Schedule(0.0, 1.5, 3.5), dict, lambda done: None, counts_first=counts_first)
+    recorder = LatencyRecorder(Schedule(0.0, 1.5, 3.5), dict, lambda done: None, counts_first=counts_first)
     for second in range(4):
         recorder.note(second * 10**9, (second + 1) * 10**9)
     assert len(recorder.latencies) == counted

@@ -18,7 +18,7 @@ from qunfs.bench.baselines.pbft.core.client import PrimaryFailed
 from qunfs.bench.baselines.pbft.core.state import ServiceState
 from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from qunfs.bench.baselines.pbft.options import arguments_of
-from qunfs.bench.harness.document import complaints
+from qunfs.bench.harness.result_format import complaints
 from qunfs.bench.system import processes_of, tear_down
 from qunfs.host import processes
 from qunfs.objects import REGISTRY

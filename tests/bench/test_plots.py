@@ -5,10 +5,10 @@ from typing import Any
 import pytest
 
 from qunfs.bench.harness import drawing
-from qunfs.bench.harness.document import document, read
 from qunfs.bench.harness.drawing import Line
+from qunfs.bench.harness.result_format import document, read
 from qunfs.bench.paper_suite import lost, rows
-from qunfs.bench.report import level_plot, levels, paper, plots
+from qunfs.bench.report import level_plot, levels, plots, published_results
 from qunfs.bench.report.html_page import page
 from tests.bench.records import part, record, sample
 
@@ -63,7 +63,7 @@ def test_everything_that_can_be_drawn_is_drawn_as_png_and_svg(written: list[Path
 def test_nothing_is_drawn_of_the_papers_points_alone() -> None:
     drawn = {name for name, draw in plots.ALL.items() if draw([record("counter", operation="fetch")]) is not None}
     assert drawn == {"throughput", "latency", "wire"}
-    assert drawing.lines_plot([drawing.paper_line("paper", paper.POSTMARK_PER_S)], "", "", "") is None
+    assert drawing.lines_plot([drawing.paper_line("paper", published_results.POSTMARK_PER_S)], "", "", "") is None
 
 
 def test_a_page_needs_no_other_file(written: list[Path]) -> None:
@@ -105,11 +105,11 @@ def test_points_without_a_figure_are_left_out() -> None:
 
 
 def test_the_papers_throughput_says_what_its_text_says() -> None:
-    ours, theirs = paper.THROUGHPUT["Q/U"], paper.THROUGHPUT["BFT"]
+    ours, theirs = published_results.THROUGHPUT["Q/U"], published_results.THROUGHPUT["BFT"]
     assert ours[1] - theirs[1] == pytest.approx(1990, abs=5)
     assert ours[5] - theirs[5] == pytest.approx(12400, abs=5)
-    assert 1 - ours[5] / ours[1] == pytest.approx(paper.LOST["Q/U"], abs=0.001)
-    assert 1 - theirs[5] / theirs[1] == pytest.approx(paper.LOST["BFT"], abs=0.001)
+    assert 1 - ours[5] / ours[1] == pytest.approx(published_results.LOST["Q/U"], abs=0.001)
+    assert 1 - theirs[5] / theirs[1] == pytest.approx(published_results.LOST["BFT"], abs=0.001)
 
 
 def test_what_is_lost_is_judged_at_the_fewest_clients() -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from qunfs.bench.system import Interrupted, interruptible
 from qunfs.bench.workloads.postmark import postmark
-from qunfs.bench.workloads.postmark.postmark import Counts, Phase, Progress, Transcript
+from qunfs.bench.workloads.postmark.postmark import Counts, Phase, PostmarkOutputParser, Progress
 from qunfs.protocol.model.errors import LocalError
 
 REPORT = """Done
@@ -27,8 +27,8 @@ Files:
 """
 
 
-def transcript(*pieces: str) -> Transcript:
-    made = Transcript(0.0)
+def transcript(*pieces: str) -> PostmarkOutputParser:
+    made = PostmarkOutputParser(0.0)
     for second, piece in enumerate(pieces, start=1):
         made.feed(piece, float(second))
     return made

@@ -11,10 +11,10 @@ import pytest
 import typer
 
 from qunfs.bench.harness.mounting import NoServers
-from qunfs.bench.harness.targets import Target, adjust_disturbance, processes_behind, rival, set_shares
+from qunfs.bench.harness.targets import BenchmarkTarget, adjust_disturbance, processes_behind, rival, set_shares
 from qunfs.bench.workloads.work.line import delay_line, forward
-from qunfs.bench.workloads.work.reading import OPENS, Reader, ReadingJob, stale_opens
-from qunfs.cli.bench.places import by_rival, pids_of
+from qunfs.bench.workloads.work.reading import OPENS, ReaderMount, ReadingJob, stale_opens
+from qunfs.cli.bench.target_options import by_rival, pids_of
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -48,7 +48,7 @@ def test_rivals_are_compared_at_the_same_delay_and_with_each_other():
 
 
 def test_a_rival_with_known_processes_is_judged_like_the_others(tmp_path):
-    unknown = Target({"rival": True}, tmp_path, NoServers(), None)
+    unknown = BenchmarkTarget({"rival": True}, tmp_path, NoServers(), None)
     known, run = replace(unknown, pids=[os.getpid()]), {"foreign_cpu": 0.5, "stolen_cpu": 0, "disturbed": True}
     assert [adjust_disturbance(place, run)["disturbed"] for place in (unknown, known)] == [False, True]
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
@@ -61,7 +61,11 @@ def test_a_rival_with_known_processes_is_judged_like_the_others(tmp_path):
     [("echo no such volume; false", "failed: no such volume"), ("exit 3", "exit code 3"), ("true", "must mount")],
 )
 def test_a_mount_command_that_mounts_nothing_is_reported(tmp_path, command, why):
-    with rival("x", tmp_path) as place, pytest.raises(LocalError, match=why), Reader(place, command).mounted(tmp_path):
+    with (
+        rival("x", tmp_path) as place,
+        pytest.raises(LocalError, match=why),
+        ReaderMount(place, command).mounted(tmp_path),
+    ):
         pass
     assert list(tmp_path.iterdir()) == []
 

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from qunfs.adversary import malevolent, relentless
+from qunfs.adversary import adaptive_liars, malevolent
 from qunfs.adversary.attacks import NOBODY, Attack, Barriers
 from qunfs.adversary.lies import under_a_barrier
 from qunfs.protocol.model.authenticator import column
@@ -21,8 +21,8 @@ LIAR = 0
 class Meeting:
     """A liar among five honest replicas, and a client that talks to it and knows what the others have."""
 
-    def __init__(self, kind: str, begun: Callable[[], bool] = relentless.always, **named: bool) -> None:
-        self.world = InMemory(1, {LIAR: partial(relentless.KINDS[kind], begun=begun, **named)})
+    def __init__(self, kind: str, begun: Callable[[], bool] = adaptive_liars.always, **named: bool) -> None:
+        self.world = InMemory(1, {LIAR: partial(adaptive_liars.KINDS[kind], begun=begun, **named)})
         self.hand: Attack = Barriers(WRITER, self.world.quorums, TARGET, Random(1))
         self.increment()
 
@@ -123,7 +123,7 @@ def test_who_is_fickle_does_all_of_it_in_turn() -> None:
     assert {None, Status.FAIL, Status.CULLED} <= set(said)
 
 
-@pytest.mark.parametrize("kind", relentless.KINDS)
+@pytest.mark.parametrize("kind", adaptive_liars.KINDS)
 def test_all_are_honest_until_it_begins(kind: str) -> None:
     met = Meeting(kind, begun=lambda: False)
     met.increment()
@@ -151,5 +151,5 @@ def test_a_made_up_history_is_as_short_as_honest_ones() -> None:
 
 
 def test_kinds_have_names_of_their_own() -> None:
-    assert not relentless.KINDS.keys() & malevolent.KINDS.keys()
+    assert not adaptive_liars.KINDS.keys() & malevolent.KINDS.keys()
     assert NOBODY.uid != 0

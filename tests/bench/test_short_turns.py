@@ -5,9 +5,9 @@ from functools import partial
 
 import pytest
 
-from qunfs.bench.harness.document import document
+from qunfs.bench.harness.result_format import document
 from qunfs.bench.harness.rounds import PARTS, ratio_of
-from qunfs.bench.levels import time_slices
+from qunfs.bench.levels import interleaved_comparison
 from qunfs.bench.levels.turn_client import PostmarkReplay
 from qunfs.bench.report import conclusions, html_page, level_plot, levels, projection
 from qunfs.bench.report.markdown import markdown
@@ -55,8 +55,8 @@ def test_every_round_has_every_level_in_changing_order_and_the_warm_up_is_droppe
         taken.append(b)
         return next(clock)
 
-    series = [time_slices._Series({"b": b}, partial(turn, b)) for b in range(3)]
-    time_slices._take_turns({"PostMark": series}, 0, str)
+    series = [interleaved_comparison._Series({"b": b}, partial(turn, b)) for b in range(3)]
+    interleaved_comparison._take_turns({"PostMark": series}, 0, str)
     orders = [tuple(taken[first : first + 3]) for first in range(0, len(taken), 3)]
     assert {frozenset(order) for order in orders} == {frozenset(range(3))}
     assert len(set(orders)) > 1

@@ -2,7 +2,7 @@
 
 import pytest
 
-from qunfs.bench.soak.churn import Churn
+from qunfs.bench.soak.churn import ChurnWorkload
 from qunfs.bench.soak.drift import TOMBSTONE_BYTES, drift
 from qunfs.protocol.model.errors import LocalError
 from tests.bench.records import sample
@@ -17,7 +17,7 @@ from tests.bench.records import sample
     ],
 )
 def test_churn_keeps_the_number_of_files_and_notices_a_wrong_one(tmp_path, spoil, said):
-    churn = Churn(tmp_path)
+    churn = ChurnWorkload(tmp_path)
     for _ in range(120):
         churn.grow()
     first = set(tmp_path.glob("*/*"))

@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.harness.document import document
+from qunfs.bench.harness.result_format import document
 from qunfs.bench.report import tables
 from tests.bench.records import part, record
 

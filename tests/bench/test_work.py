@@ -8,7 +8,7 @@ import pytest
 from qunfs.bench.workloads.postmark import postmark_trace
 from qunfs.bench.workloads.work import tree
 from qunfs.bench.workloads.work.runner import set_shares
-from qunfs.bench.workloads.work.steps import Job, steps_for
+from qunfs.bench.workloads.work.steps import CommandWorkload, steps_for
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -25,7 +25,7 @@ def test_a_step_brings_those_that_it_needs() -> None:
 
 
 def test_failures_and_wrong_results_are_noticed(tmp_path: Path) -> None:
-    job = Job(tmp_path / "source", ["md5sum"], 10, 1)
+    job = CommandWorkload(tmp_path / "source", ["md5sum"], 10, 1)
     untar, md5sum = job.steps
     with pytest.raises(LocalError, match="No such file"):
         job.run(md5sum.command, tmp_path)
@@ -48,7 +48,7 @@ def test_durabilities_are_compared_under_the_same_mount_options() -> None:
 def test_a_missing_program_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(LocalError, match="tar is missing; install the package tar"):
-        Job(tmp_path, ["untar"], 10, 1)
+        CommandWorkload(tmp_path, ["untar"], 10, 1)
 
 
 def test_a_mount_is_compared_with_rivals_and_with_those_that_differ_in_one_thing() -> None:
@@ -64,7 +64,7 @@ def test_a_mount_is_compared_with_rivals_and_with_those_that_differ_in_one_thing
 
 @pytest.mark.skipif(not shutil.which("postmark"), reason="needs postmark")
 def test_postmark_as_a_step_is_judged_by_its_counts_and_errors(tmp_path: Path) -> None:
-    job = Job(tmp_path / "source", ["postmark"], 10, 1, (20, 20))
+    job = CommandWorkload(tmp_path / "source", ["postmark"], 10, 1, (20, 20))
     (step,) = job.steps
     job.run(step.before, tmp_path)
     printed = job.run(step.command, tmp_path)
@@ -77,16 +77,16 @@ def test_postmark_as_a_step_is_judged_by_its_counts_and_errors(tmp_path: Path) -
 
 def test_a_postmark_that_would_end_early_is_no_step(tmp_path: Path) -> None:
     with pytest.raises(LocalError, match="runs out of files"):
-        Job(tmp_path / "source", ["postmark"], 10, 1, (5, 3000))
+        CommandWorkload(tmp_path / "source", ["postmark"], 10, 1, (5, 3000))
 
 
 def test_what_is_removed_needs_no_check(tmp_path: Path) -> None:
-    assert not Job(tmp_path / "a", ["untar", "rm-all"], 10, 1).leaves_results
-    assert Job(tmp_path / "b", ["rm", "rm-all"], 10, 1).leaves_results
+    assert not CommandWorkload(tmp_path / "a", ["untar", "rm-all"], 10, 1).leaves_results
+    assert CommandWorkload(tmp_path / "b", ["rm", "rm-all"], 10, 1).leaves_results
 
 
 def test_eight_untars_leave_the_same_trees_in_a_row_and_at_once(tmp_path: Path) -> None:
-    job, top = Job(tmp_path / "source", ["untars", "untars-at-once"], 10, 1), tmp_path / "top"
+    job, top = CommandWorkload(tmp_path / "source", ["untars", "untars-at-once"], 10, 1), tmp_path / "top"
     top.mkdir()
     for step in job.steps:
         job.run(step.before, top)
@@ -97,7 +97,7 @@ def test_eight_untars_leave_the_same_trees_in_a_row_and_at_once(tmp_path: Path) 
 
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 def test_cold_steps_run_on_one_tree(tmp_path: Path) -> None:
-    job = Job(tmp_path, ["cold-ls", "cold-git-status", "cold-rm"], 10, 1)
+    job = CommandWorkload(tmp_path, ["cold-ls", "cold-git-status", "cold-rm"], 10, 1)
     assert [step.name for step in job.steps if step.cold] == ["cold-ls", "cold-git-status", "cold-rm"]
     with pytest.raises(LocalError, match="output of cold-ls differs"):
         job.check_output(steps_for(["cold-ls"])[-1], [])

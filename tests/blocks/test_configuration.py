@@ -6,8 +6,8 @@ import tarfile
 import pytest
 
 from qunfs import cluster
-from qunfs.cluster import bundling, changing, making
-from qunfs.cluster.successor import successor
+from qunfs.cluster import bundling, cluster_creation, config_updates
+from qunfs.cluster.reload_check import successor
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -17,12 +17,12 @@ def made(tmp_path):
 
 
 def test_only_clients_get_the_key(made):
-    key, more = made.contents_key("ann"), changing.add_client(made.directory, "cat")
+    key, more = made.contents_key("ann"), config_updates.add_client(made.directory, "cat")
     assert more.contents_key("cat") == key
     assert key.hex().encode() not in bundling.bundle(more, [0], [])
     with tarfile.open(fileobj=io.BytesIO(bundling.bundle(more, [], ["cat"]))) as archive:
         assert bytes.fromhex(archive.extractfile("clients/cat/contents.key").read().decode()) == key
-    changing.remove_client(made.directory, "cat")
+    config_updates.remove_client(made.directory, "cat")
     assert not more.client_directory("cat").exists()
 
 
@@ -30,7 +30,7 @@ def test_a_wrong_key_is_refused_and_the_last_right_one_stays(made):
     (made.client_directory("bob") / "contents.key").write_text("00" * 32)
     with pytest.raises(LocalError, match="not the key"):
         made.contents_key("bob")
-    changing.remove_client(made.directory, "ann")
+    config_updates.remove_client(made.directory, "ann")
     assert made.contents_key("ann")
 
 
@@ -38,24 +38,24 @@ def test_enabling_that_was_cut_short_keeps_its_key(made, tmp_path):
     local = cluster.create(tmp_path / "local", b=0, clients=1)
     assert "contents" not in (local.directory / "cluster.toml").read_text()
     assert not list(local.directory.rglob("contents.key"))
-    changing.enable_contents(local.directory, made.client_directory("ann") / "contents.key")
+    config_updates.enable_contents(local.directory, made.client_directory("ann") / "contents.key")
     (local.directory / "cluster.toml.old").replace(local.directory / "cluster.toml")
     (local.directory / "cluster.toml.taken").unlink()
-    enabled = changing.enable_contents(local.directory)
+    enabled = config_updates.enable_contents(local.directory)
     assert enabled.contents_key() == made.contents_key()
-    assert changing.enable_contents(local.directory) == enabled
+    assert config_updates.enable_contents(local.directory) == enabled
 
 
 def test_block_ports_avoid_others_and_follow_a_move(tmp_path):
     addresses = [("a", 9000), ("a", 9100), ("b", 65535), ("c", 32760)]
     made = cluster.create(tmp_path, b=0, t=1, addresses=addresses, clients=1, contents="replicated")
     assert [server.block_port for server in made.servers] == [9101, 9200, 65435, 32660]
-    assert changing.rotate_server(tmp_path, 0).servers[0].block_port == 9101
-    assert changing.rotate_server(tmp_path, 0, ("d", 7000)).servers[0].block_port == 7100
+    assert config_updates.rotate_server(tmp_path, 0).servers[0].block_port == 9101
+    assert config_updates.rotate_server(tmp_path, 0, ("d", 7000)).servers[0].block_port == 7100
 
 
 def test_ports_come_from_the_range_that_is_given(tmp_path, monkeypatch):
-    monkeypatch.setattr(making, "is_free", lambda _: True)
+    monkeypatch.setattr(cluster_creation, "is_free", lambda _: True)
     for wrong in ("many", "9000-9004", "0-99", "65000-65536"):
         monkeypatch.setenv("QUNFS_PORTS", wrong)
         with pytest.raises(LocalError, match="at least 6 ports"):

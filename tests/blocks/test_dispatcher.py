@@ -13,7 +13,7 @@ from qunfs.blocks import messages
 from qunfs.blocks.dispatcher import Dispatcher
 from qunfs.blocks.messages import GET, PUT, QUESTION, Status, Usage
 from qunfs.blocks.placing import believed_denial, believed_refusal, preference, usable_room
-from qunfs.blocks.request_queue import WINDOW, Job
+from qunfs.blocks.request_queue import WINDOW, BlockJob
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.quorum import threshold
 from tests.blocks.samples import SEEDS, blocks_of
@@ -32,10 +32,12 @@ class World:
             self.client.connected(server, self.now)
 
     def put(self, blocks):
-        return self.run([Job(PUT, name, block, preference(name, self.quorums.n)) for name, block in blocks.items()])
+        return self.run(
+            [BlockJob(PUT, name, block, preference(name, self.quorums.n)) for name, block in blocks.items()]
+        )
 
     def get(self, names):
-        return self.run([Job(GET, name, b"", preference(name, self.quorums.n)) for name in names])
+        return self.run([BlockJob(GET, name, b"", preference(name, self.quorums.n)) for name in names])
 
     def run(self, jobs):
         ticket, end = self.client.submit(jobs, self.now), self.now + 60
@@ -162,8 +164,8 @@ def test_a_block_is_gone_only_when_that_is_certain():
 def test_a_failing_disk_is_no_denial():
     world = World()
     world.faults[0] = "disk"
-    assert world.run([Job(GET, bytes(32), b"", [0], direct=True)]) == errno.EIO
-    assert world.run([Job(GET, bytes(32), b"", [1], direct=True)]) == [None]
+    assert world.run([BlockJob(GET, bytes(32), b"", [0], direct=True)]) == errno.EIO
+    assert world.run([BlockJob(GET, bytes(32), b"", [1], direct=True)]) == [None]
 
 
 def test_one_liar_does_not_choose_the_error():
@@ -186,7 +188,7 @@ def test_a_silent_server_gets_one_window_and_is_given_up_when_asked_alone():
     world.faults[0] = "silent"
     world.put(blocks_of(0, 400, 20))
     assert world.requests[0, PUT] == WINDOW[PUT]
-    assert world.run([Job(GET, bytes(32), b"", [0], direct=True)]) == errno.EHOSTUNREACH
+    assert world.run([BlockJob(GET, bytes(32), b"", [0], direct=True)]) == errno.EHOSTUNREACH
 
 
 @pytest.mark.parametrize(("away_s", "result"), [(14, [None]), (16, errno.EHOSTUNREACH)])
@@ -195,12 +197,12 @@ def test_who_is_asked_alone_may_be_cut_off_for_as_long_as_it_may_be_quiet(away_s
     world.client.await_return(0, world.now)
     world.client.disconnected(0, world.now)
     world.events = [(world.now + away_s, -1, 0, None)]
-    assert world.run([Job(GET, bytes(32), b"", [0], direct=True)]) == result
+    assert world.run([BlockJob(GET, bytes(32), b"", [0], direct=True)]) == result
 
 
 def test_hanging_up_again_and_again_gains_no_more_time():
     world = World()
-    world.client.submit([Job(GET, bytes(32), b"", [0], direct=True)], world.now)
+    world.client.submit([BlockJob(GET, bytes(32), b"", [0], direct=True)], world.now)
     ended = []
     for second in range(16):
         world.client.await_return(0, world.now + second)
@@ -234,8 +236,8 @@ def test_parsers_raise_nothing_but_malformed(seed):
 
 def test_the_blocks_of_queued_commits_go_ahead_of_a_large_file():
     world = World(b=0, t=0)
-    world.client.submit([Job(PUT, b"large %d" % number, b"", [0]) for number in range(100)], world.now)
-    queued = [Job(PUT, b"queued %d" % number, b"", [0], has_priority=True) for number in range(10)]
+    world.client.submit([BlockJob(PUT, b"large %d" % number, b"", [0]) for number in range(100)], world.now)
+    queued = [BlockJob(PUT, b"queued %d" % number, b"", [0], has_priority=True) for number in range(10)]
     world.client.submit(queued, world.now + 5)
     heads = [head for head, _ in iter(lambda: world.client.next_request(0), None) if head[0] == PUT]
     assert {head[2:] for head in heads[:10]} == {job.name for job in queued}

@@ -20,7 +20,7 @@ from qunfs.blocks import dispatcher
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.messages import GET
 from qunfs.blocks.names import SEALED_BYTES_MAX
-from qunfs.cluster import changing, keys
+from qunfs.cluster import config_updates, keys
 from qunfs.cluster.file import text_of
 from qunfs.host import processes
 from qunfs.net.tls import Peer
@@ -100,8 +100,8 @@ async def test_a_block_server_gives_way_and_its_replica_does_not(directory):
 
 
 async def test_collection_is_for_keepers(directory):
-    changing.add_client(directory, "guest", rights="ro")
-    changing.add_client(directory, "user", squash="root")
+    config_updates.add_client(directory, "guest", rights="ro")
+    config_updates.add_client(directory, "user", squash="root")
     names = list(blocks := blocks_of("garbage", 600))
     async with client_of(directory) as keeper:
         await keeper.put_to(0, blocks)
@@ -122,7 +122,7 @@ async def test_collection_is_for_keepers(directory):
 
 
 async def test_quota_reserve_and_removal_hold_at_once(directory):
-    loaded, first = changing.add_client(directory, "carol"), blocks_of("first", 4)
+    loaded, first = config_updates.add_client(directory, "carol"), blocks_of("first", 4)
     async with client_of(directory, "carol") as carol:
         await carol.put(first)
         keys.replace(directory / "cluster.toml", text_of(replace(loaded, reserve_bytes=2**62)))
@@ -132,7 +132,7 @@ async def test_quota_reserve_and_removal_hold_at_once(directory):
         assert "81,920 bytes" in qunfs("client", "quota", directory, "carol", "--size", "80K").stderr
         await carol.put(blocks_of("within", 6))
         assert await errno_of(carol.put(blocks_of("beyond", 11))) == errno.EDQUOT
-        changing.remove_client(directory, "carol")
+        config_updates.remove_client(directory, "carol")
         assert await errno_of(carol.get_from(0, list(first))) == errno.EHOSTUNREACH
 
 

@@ -19,7 +19,7 @@ from qunfs.block_server.store import BlockStore
 from qunfs.blocks import messages
 from qunfs.blocks.messages import MORE, NOTICES_MAX, PUT, QUESTION, WATCH, Overdraft, SpaceNotice, Status, Verb
 from qunfs.blocks.placing import copies, lack_of_space, preference, space_left
-from qunfs.blocks.request_queue import Job
+from qunfs.blocks.request_queue import BlockJob
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.quorum import threshold
@@ -75,7 +75,7 @@ class Tight(World):
 
     def put_drawing(self):
         ((name, block),) = blocks_of(0, 1).items()
-        return self.run([Job(PUT, name, block, preference(name, 6), draw=Overdraft.ACCEPTED)])
+        return self.run([BlockJob(PUT, name, block, preference(name, 6), draw=Overdraft.ACCEPTED)])
 
 
 @pytest.mark.parametrize("full", range(7))

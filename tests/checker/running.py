@@ -14,7 +14,7 @@ from itertools import count
 from pathlib import Path
 from random import Random
 
-from qunfs.cluster.changing import set_quota
+from qunfs.cluster.config_updates import set_quota
 from qunfs.host import mounts, processes
 from tests.checker.history import Call, calls_in
 from tests.checker.model import judge, judge_progress, require

@@ -13,7 +13,7 @@ from itertools import count
 from pathlib import Path
 
 from qunfs.block_server.supervisor import block_pid
-from qunfs.cluster.changing import set_quota
+from qunfs.cluster.config_updates import set_quota
 from qunfs.daemons.client_process import RECORD_SECONDS
 from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError

@@ -17,7 +17,7 @@ from qunfs.base.formatting import in_words
 from qunfs.base.system_errors import is_expected
 from qunfs.cli import fsck, main
 from qunfs.cli.main import run
-from qunfs.cluster import Cluster, changing
+from qunfs.cluster import Cluster, config_updates
 from qunfs.host import mounts, processes, reloading
 from qunfs.protocol.model.errors import LocalError
 
@@ -111,7 +111,9 @@ def test_a_key_may_be_given_through_a_pipe(made: Cluster, tmp_path: Path) -> Non
     with open(reading, "rb"):
         with open(writing, "w") as pipe:
             pipe.write("ab" * 32)
-        enabled = changing.enable_contents(shutil.copytree(made.directory, tmp_path / "c"), Path(f"/dev/fd/{reading}"))
+        enabled = config_updates.enable_contents(
+            shutil.copytree(made.directory, tmp_path / "c"), Path(f"/dev/fd/{reading}")
+        )
     assert enabled.contents_key() == b"\xab" * 32
 
 

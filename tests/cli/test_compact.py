@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.cluster import Cluster, Times, changing
+from qunfs.cluster import Cluster, Times, config_updates
 from qunfs.health.status_queries import ask
 from qunfs.host import processes
 from tests.store.disks import disk
@@ -131,5 +131,5 @@ def test_without_room_for_a_copy_it_says_so_and_the_replica_serves_on(tmp_path):
 
 def test_only_who_may_write_as_root_may_ask(tmp_path):
     with running(tmp_path / "c", b=0) as made:
-        changing.add_client(made.directory, "reader", rights="ro")
+        config_updates.add_client(made.directory, "reader", rights="ro")
         assert "may only read" in said("compact", made.directory, "--client", "reader", code=1)

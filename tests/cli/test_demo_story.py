@@ -6,7 +6,7 @@ import pytest
 from qunfs.bench.system import System
 from qunfs.bench.workloads.postmark.postmark import Phase, Progress
 from qunfs.cli import demo_faults
-from qunfs.cli.demo_faults import Event, FaultInjector
+from qunfs.cli.demo_faults import FaultEvent, FaultInjector
 from qunfs.cluster import Cluster
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
@@ -35,7 +35,7 @@ def drive(story: FaultInjector, progress: Progress, until: Callable[[], bool]) -
 
 
 def test_crash_return_and_lie_come_in_this_order(system: System) -> None:
-    events: list[Event] = []
+    events: list[FaultEvent] = []
     story = FaultInjector(system, events.append)
     pids = [processes.replica_pid(system.cluster, server) for server in range(6)]
     story.advance(at(0, Phase.CREATION))
@@ -59,7 +59,7 @@ def test_crash_return_and_lie_come_in_this_order(system: System) -> None:
 
 
 def test_a_short_run_is_completed_afterwards(system: System) -> None:
-    events: list[Event] = []
+    events: list[FaultEvent] = []
     story = FaultInjector(system, events.append)
     story.advance(at(10))
     assert not story.finished

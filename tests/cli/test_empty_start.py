@@ -9,7 +9,7 @@ from qunfs import cluster
 from qunfs.admin.empty_start import has_data, rebuilding
 from qunfs.cli.rebuild import rebuild
 from qunfs.cli.up import up
-from qunfs.cluster import changing
+from qunfs.cluster import config_updates
 from qunfs.health.direct_queries import status_of_others
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
@@ -62,7 +62,7 @@ def test_data_is_not_set_aside_under_a_file_with_which_the_server_would_not_star
     made = cluster.create(tmp_path / "c")
     made.data_directory(3).mkdir()
     older = (made.directory / cluster.FILE_NAME).read_bytes()
-    changing.add_client(made.directory, "new")
+    config_updates.add_client(made.directory, "new")
     (made.directory / cluster.FILE_NAME).write_bytes(older)
     with pytest.raises(LocalError, match="version 1 is older than version 2"):
         rebuild(made.directory, 3, from_nothing=True, force=True)

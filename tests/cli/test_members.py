@@ -17,7 +17,7 @@ import pytest
 import trio
 
 from qunfs.bench.workloads.counters.counter_client import increment_of
-from qunfs.cluster import Cluster, changing, create, load
+from qunfs.cluster import Cluster, config_updates, create, load
 from qunfs.driver.client import QuClient, open_client
 from qunfs.host import mounts, processes, reloading
 from qunfs.objects import REGISTRY
@@ -109,7 +109,7 @@ async def test_only_who_is_concerned_loses_connections(six: Cluster) -> None:
 
 def test_a_replica_goes_on_with_a_file_that_it_cannot_take_over(six: Cluster) -> None:
     path = six.directory / "cluster.toml"
-    changing.add_client(six.directory, "carol")
+    config_updates.add_client(six.directory, "carol")
     assert "of this machine use version 2" in qunfs("reload", six.directory).stderr
     newest = path.read_text()
     pids = [processes.replica_pid(six, server) for server in range(six.n)]
@@ -143,7 +143,7 @@ def log_of(made: Cluster, server: int) -> str:
 
 
 def test_a_replica_that_has_not_heard_is_named_and_no_server_gets_other_keys_then(six: Cluster) -> None:
-    loaded = changing.add_client(six.directory, "carol")
+    loaded = config_updates.add_client(six.directory, "carol")
     for server in range(1, six.n):
         assert reloading.reload(loaded, server) is not None
     assert "replica 0: with an older cluster.toml; qunfs reload" in qunfs("up", six.directory).stderr
@@ -296,7 +296,7 @@ def test_a_removed_client_does_not_come_back_with_the_file_of_a_machine_that_mis
         done("up", ours, "--durability", "async")
         done("client", "remove", ours, "lost")
         assert "is version 1, and replicas use version 2" in qunfs("client", "add", missed, "new").stderr
-        changing.add_client(missed, "new")  # as while no replica answers
+        config_updates.add_client(missed, "new")  # as while no replica answers
         shutil.copy(missed / "cluster.toml", ours)
         for words in (("reload", ours), ("fsck", ours), ("nfs", ours, "--listen", "127.0.0.1:0")):
             assert "it lets in client lost" in qunfs(*words).stderr

@@ -36,7 +36,7 @@ def test_odd_values_stop_neither_status_nor_top_nor_a_start(made, monkeypatch, c
     assert json.loads(capsys.readouterr().out, parse_constant=pytest.fail)["quorum"]
 
     status_view.tell_all(made.directory, None, as_json=False)
-    looks = [top_view._Sample(at, status, {}, {}) for at in (0.0, 1.0)]
+    looks = [top_view._CounterSample(at, status, {}, {}) for at in (0.0, 1.0)]
     print(*top_view._frame(collect(made), *looks))
     text = capsys.readouterr().out
     assert (text.count("operations run"), "\x1b" in text) == (2, False)

@@ -1,7 +1,7 @@
 """A server that is replaced on the machine which still has its data does not go on with that."""
 
 from qunfs.bench.system import temporary_replicas
-from qunfs.cluster import changing
+from qunfs.cluster import config_updates
 from qunfs.health.status_queries import ask
 from qunfs.host import processes, reloading
 from tests.support.programs import eventually
@@ -12,7 +12,7 @@ def test_the_data_is_set_aside_at_a_reload_and_at_a_start() -> None:
         made = system.cluster
         eventually(lambda: ask(made, None)[0], lambda answer: answer and "stage" not in answer)
 
-        made = changing.rotate_server(made.directory, 0, None, anew=True)
+        made = config_updates.rotate_server(made.directory, 0, None, anew=True)
         reloading.reload(made, 0)
         eventually((made.server_directory(0) / "data.old1").exists)
         pid = eventually(lambda: ask(made, None)[0])["pid"]
@@ -21,6 +21,6 @@ def test_the_data_is_set_aside_at_a_reload_and_at_a_start() -> None:
         )
 
         processes.stop(made, [0])
-        made = changing.rotate_server(made.directory, 0, None, anew=True)
+        made = config_updates.rotate_server(made.directory, 0, None, anew=True)
         processes.start_and_wait(made, [0], ["--durability", "async"])
         assert (made.server_directory(0) / "data.old2").exists()

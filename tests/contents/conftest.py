@@ -21,7 +21,7 @@ from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.files import FileTable
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.replication import Replication
+from qunfs.vfs.replication import RunningBlockAccess
 from qunfs.vfs.write_errors import UnsavedFileList
 from tests.fuse.namespace import new_core
 
@@ -118,7 +118,9 @@ async def mount(tmp_path, nursery, blocks):
             store = store or stack.enter_context(contextlib.closing(ContentStore(tmp_path / str(number))))
             vault = EncryptedStore(blocks, SEAL, for_shortening=blocks.for_shortening)
             unsaved = stack.enter_context(contextlib.closing(UnsavedFileList(store.folder))) if lists_unsaved else None
-            replication = Replication(vault, lambda: None, nursery, lambda: True, lambda: grace_s, blocks, unsaved)
+            replication = RunningBlockAccess(
+                vault, lambda: None, nursery, lambda: True, lambda: grace_s, blocks, unsaved
+            )
             return Mount(core.other_client(number), store, replication if replicated else None, has_kernel)
 
         yield make

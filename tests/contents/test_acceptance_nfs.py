@@ -7,7 +7,7 @@ import shutil
 import pytest
 import trio
 
-from qunfs.cluster.changing import set_quota
+from qunfs.cluster.config_updates import set_quota
 from qunfs.nfsd.record_marking import RecordDecoder, marked
 from tests.contents.machines import PATIENCE_S, opened, run, running
 from tests.nfsd.caller import Caller, ok

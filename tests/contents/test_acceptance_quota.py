@@ -10,7 +10,7 @@ import time
 import pytest
 
 from qunfs.adversary.lying_blocks import lying
-from qunfs.cluster.changing import set_quota
+from qunfs.cluster.config_updates import set_quota
 from qunfs.daemons import upkeep_run
 from qunfs.upkeep.schedule import JobRecord
 from tests.contents.machines import PATIENCE_S, opened, run, running

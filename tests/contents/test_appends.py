@@ -11,7 +11,7 @@ import trio.testing
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.nfs.types import sattr3
 from qunfs.protocol.model.errors import OperationGivenUp, OutcomeUnknown
-from qunfs.vfs import cheap_lock, commits, replicated
+from qunfs.vfs import cheap_lock, commits, replicated_backend
 from qunfs.vfs.errors import StatusError
 from tests.contents.conftest import ALICE
 
@@ -167,9 +167,9 @@ async def test_no_commit_falls_between_the_parts_of_an_append(autojump_clock, mo
     obj, handle = await appending_to(one)
     await one.io.write(handle, 0, b"half", halved=True)
     if cause == "memory":
-        monkeypatch.setattr(replicated, "FILE_HELD_MAX", handle.file.draft.weight)
+        monkeypatch.setattr(replicated_backend, "FILE_HELD_MAX", handle.file.draft.weight)
     elif cause == "all memory":
-        monkeypatch.setattr(replicated, "HELD_MAX", handle.file.draft.held)
+        monkeypatch.setattr(replicated_backend, "HELD_MAX", handle.file.draft.held)
     else:
         nursery.start_soon(*{"close": (one.io.flush, handle), "read": (one.io.read, handle, 0, 99)}[cause])
     await trio.sleep(commits.NEXT_PART_S / 2)

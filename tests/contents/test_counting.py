@@ -6,10 +6,10 @@ import random
 import pytest
 
 from qunfs.blocks import block_counts, tree
-from qunfs.blocks.draft import Draft, Version
-from qunfs.blocks.encrypted_store import Batch, EncryptedStore
+from qunfs.blocks.draft import ContentsVersion, FileDraft
+from qunfs.blocks.encrypted_store import BlockBatch, EncryptedStore
 from qunfs.blocks.names import BLOCK_BYTES
-from qunfs.dump.lines import Item, Name, as_argument, pack_line, parse_line
+from qunfs.dump.lines import EntryLine, ObjectMetadata, as_argument, pack_line, parse_line
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.codes import HOLE_BYTES, REPLICATED
 from qunfs.objects.dump_loading import parse_attributes
@@ -42,7 +42,7 @@ def test_a_hole_is_a_block():
 
 @pytest.mark.parametrize("seed", range(6))
 async def test_the_differences_add_up_to_the_holes_that_a_seek_finds(blocks, seed):
-    chance, draft, holes = random.Random(seed), Draft(EncryptedStore(blocks, SEAL)), 0
+    chance, draft, holes = random.Random(seed), FileDraft(EncryptedStore(blocks, SEAL)), 0
     origins = [0, 0, 254, 256**2 - 2, 256**3 + 5][: 2 + seed]
     for _ in range(150):
         at = max(0, (chance.choice(origins) + chance.randrange(4)) * BLOCK_BYTES + chance.choice([-9, 0, 0, 5000]))
@@ -98,24 +98,24 @@ async def test_replicas_keep_the_count_within_the_size(mount, told, holes):
 
 
 async def test_a_tree_of_nodes_that_name_each_other_is_cut_at_once(blocks):
-    batch = Batch(vault := EncryptedStore(blocks, SEAL))
+    batch = BlockBatch(vault := EncryptedStore(blocks, SEAL))
     top = batch.add(b"data")
     for _ in range(4):
         top = batch.add(top * tree.FAN_OUT)
     await batch.store()
-    draft = Draft(vault)
-    draft.begin_at(Version(b"\4" + top, 1 << 50))
+    draft = FileDraft(vault)
+    draft.begin_at(ContentsVersion(b"\4" + top, 1 << 50))
     await draft.store(10)
     assert draft.more_holes < -block_counts.ALL // 2
 
 
 async def test_a_file_is_shortened_although_the_nodes_of_its_end_are_gone(blocks):
-    draft = Draft(EncryptedStore(blocks, SEAL))
+    draft = FileDraft(EncryptedStore(blocks, SEAL))
     draft.write(0, b"kept")
     draft.write(300 * BLOCK_BYTES, b"gone")
     version = await draft.store()
     del blocks.kept[tree.children(await EncryptedStore(blocks, SEAL).get(version.root[1:]), 2)[1]]
-    draft = Draft(EncryptedStore(blocks, SEAL))
+    draft = FileDraft(EncryptedStore(blocks, SEAL))
     draft.begin_at(version)
     draft.begin_at(await draft.store(4))
     assert await draft.read(0, 9) == b"kept"
@@ -127,5 +127,5 @@ async def test_the_count_is_in_the_row_and_in_a_dump(mount):
     row = Attributes(1, 0o644, 1, 0, 0, 9 * BLOCK_BYTES, (0, 0), 0, 0, 0, REPLICATED, 0, 9).pack()
     assert parse_attributes(obj, as_argument(unpack_attributes(row)), b"").pack() == row
     assert unpack_attributes(row).holes == 9
-    line = pack_line(Name(ROOT, b"f", 3, obj, 1, Item(unpack_attributes(row))))
+    line = pack_line(EntryLine(ROOT, b"f", 3, obj, 1, ObjectMetadata(unpack_attributes(row))))
     assert parse_line(line).item.attributes.pack() == row

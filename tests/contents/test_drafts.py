@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from qunfs.blocks.cache import BlockCache, Ring
-from qunfs.blocks.draft import Draft
+from qunfs.blocks.cache import BlockCache, CacheRingFile
+from qunfs.blocks.draft import FileDraft
 from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.blocks.encryption import ContentsCipher, Damaged
 from qunfs.blocks.names import BLOCK_BYTES
@@ -20,7 +20,7 @@ from tests.contents.conftest import SEAL
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_draft_is_like_an_array_of_bytes(blocks, origin, seed):
     chance, model = random.Random(seed), bytearray()
-    draft = Draft(EncryptedStore(blocks, SEAL, BlockCache(memory_bytes=0)))
+    draft = FileDraft(EncryptedStore(blocks, SEAL, BlockCache(memory_bytes=0)))
     draft.write(0, b"first" if origin else b"")
     for _ in range(120):
         at = max(0, chance.randrange(5) * BLOCK_BYTES + chance.randrange(-20, 20))
@@ -42,7 +42,7 @@ async def test_a_draft_is_like_an_array_of_bytes(blocks, origin, seed):
 
 
 async def test_the_format_of_blocks_and_trees_stays(blocks):
-    draft = Draft(EncryptedStore(blocks, SEAL))
+    draft = FileDraft(EncryptedStore(blocks, SEAL))
     draft.write(3, b"known text\0")
     draft.write(300 * BLOCK_BYTES + 3, b"known text")
     draft.write(5 * BLOCK_BYTES, bytes(BLOCK_BYTES))
@@ -104,7 +104,7 @@ def test_what_the_disk_has_changed_in_the_cache_is_not_read(tmp_path, at, damage
     plain = random.Random(4).randbytes(100_000)
     for read in (lambda ring: ring.get(b"name"), lambda ring: ring.part(b"name", at, at + 1)):
         with (tmp_path / "ring").open("w+b", buffering=0) as file:
-            ring = Ring(file, 1 << 20)
+            ring = CacheRingFile(file, 1 << 20)
             ring.add(b"name", plain)
             assert read(ring) in (plain, plain[at : at + 1])
             if damage == "cut":
@@ -117,7 +117,7 @@ def test_what_the_disk_has_changed_in_the_cache_is_not_read(tmp_path, at, damage
 
 async def test_what_the_disk_has_changed_in_the_cache_is_not_committed(tmp_path, blocks):
     cache, plain = BlockCache(tmp_path, 1 << 20, 0), random.Random(5).randbytes(BLOCK_BYTES)
-    draft, other = Draft(EncryptedStore(blocks, SEAL, cache)), Draft(EncryptedStore(blocks, SEAL))
+    draft, other = FileDraft(EncryptedStore(blocks, SEAL, cache)), FileDraft(EncryptedStore(blocks, SEAL))
     draft.write(0, plain)
     draft.begin_at(await draft.store())
     os.pwrite(cache._ring._file.fileno(), b"rotten", 100)

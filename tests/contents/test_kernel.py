@@ -15,7 +15,7 @@ from fcntl import F_SETFL, LOCK_EX, LOCK_SH, LOCK_UN, fcntl, flock
 import pytest
 
 from qunfs.blocks.names import BLOCK_BYTES
-from qunfs.cluster.changing import add_client
+from qunfs.cluster.config_updates import add_client
 from qunfs.host import mounts
 from tests.contents.machines import FULL, PATIENCE_S, opened, run, running
 from tests.fuse.conftest import refused

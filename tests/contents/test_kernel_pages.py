@@ -16,7 +16,7 @@ from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
 from qunfs.fuse_client.caller_syscalls import FULL_BYTES
 from qunfs.fuse_client.page_cache import PageCacheIO
 from qunfs.fuse_client.page_cache import reader_of as thread_of
-from qunfs.vfs import commits, replicated
+from qunfs.vfs import commits, replicated_backend
 from tests.contents.conftest import ALICE
 
 APPEND = os.O_WRONLY | os.O_APPEND
@@ -169,7 +169,7 @@ async def test_a_stream_of_full_requests_is_committed_between_two_calls(mount, n
     monkeypatch.setattr(commits, "NEXT_PART_S", 1000)
     monkeypatch.setattr(commits, "_PARTS_MAX", 5)
     if cause == "memory":
-        monkeypatch.setattr(replicated, "FILE_HELD_MAX", 2 * len(part))
+        monkeypatch.setattr(replicated_backend, "FILE_HELD_MAX", 2 * len(part))
     for number in range(9):
         if number % 3 == 0:
             with open(os.devnull, "wb", buffering=0) as null:  # noqa: ASYNC230 - a write(2) of this thread returns
@@ -224,7 +224,7 @@ async def test_the_rest_of_an_append_that_had_to_be_cut_is_refused(
     elif cause == "space":
         blocks.capacity = 500_000
     else:
-        monkeypatch.setattr(replicated, "FILE_HELD_MAX" if cause == "memory" else "HELD_MAX", 1000)
+        monkeypatch.setattr(replicated_backend, "FILE_HELD_MAX" if cause == "memory" else "HELD_MAX", 1000)
     with pytest.raises(BlockingIOError):
         await append(b"rest")
     await mount().put(log.file.object, b"other", flags=APPEND)

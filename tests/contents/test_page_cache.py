@@ -9,7 +9,7 @@ import time
 
 import pytest
 
-from qunfs.cluster.changing import set_quota
+from qunfs.cluster.config_updates import set_quota
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from qunfs.vfs.range_operations import FallocateMode
 from tests.contents.machines import opened, running

@@ -10,8 +10,8 @@ from qunfs.block_server.log import footprint
 from qunfs.blocks import deltas, tree
 from qunfs.blocks.cache import BlockCache
 from qunfs.blocks.deltas import DeltaBlock
-from qunfs.blocks.draft import Draft, Version
-from qunfs.blocks.encrypted_store import Batch, EncryptedStore
+from qunfs.blocks.draft import ContentsVersion, FileDraft
+from qunfs.blocks.encrypted_store import BlockBatch, EncryptedStore
 from qunfs.blocks.encryption import Damaged
 from qunfs.blocks.names import BLOCK_BYTES, HOLE
 from qunfs.objects.contents import is_root
@@ -22,8 +22,8 @@ KIB, COPIES = 1024, 3
 
 def opened(blocks, version=None, **cache):
     """By a client that has nothing cached."""
-    draft = Draft(EncryptedStore(blocks, SEAL, BlockCache(**cache)))
-    draft.begin_at(version or Version())
+    draft = FileDraft(EncryptedStore(blocks, SEAL, BlockCache(**cache)))
+    draft.begin_at(version or ContentsVersion())
     return draft
 
 
@@ -175,13 +175,13 @@ def hostile_tops(batch):
 
 
 async def test_a_hostile_stack_is_an_error(blocks):
-    batch = Batch(EncryptedStore(blocks, SEAL))
+    batch = BlockBatch(EncryptedStore(blocks, SEAL))
     roots = [tree.stacked(b"", batch.add(top)) for top in hostile_tops(batch)]
     roots += [tree.stacked(b"", HOLE), b"\2" + batch.add(bytes(8192) + b"\1"), b"\1" + batch.add(bytes(8224) + b"\1")]
     await batch.store()
     for root in roots:
         with pytest.raises(Damaged):
-            await opened(blocks, Version(root, 9000)).read(0, 1)
+            await opened(blocks, ContentsVersion(root, 9000)).read(0, 1)
     assert not is_root(b"\x87" + HOLE, 1)
 
 

@@ -9,7 +9,7 @@ import trio
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
-from qunfs.vfs import replicated
+from qunfs.vfs import replicated_backend
 from qunfs.vfs.errors import StatusError
 from tests.contents.conftest import ALICE, SUPERUSER
 
@@ -70,7 +70,7 @@ async def test_local_writes_that_a_takeover_has_lost_do_not_show_in_the_size(mou
 
 
 async def test_memory_is_bounded_with_many_writers_at_once(mount, monkeypatch):
-    monkeypatch.setattr(replicated, "HELD_MAX", 100_000)
+    monkeypatch.setattr(replicated_backend, "HELD_MAX", 100_000)
     one = mount()
     handles = [await one.open(await one.create(b"%d" % number)) for number in range(20)]
     await one.write(handles[0], 0, b"x" * 100_000)

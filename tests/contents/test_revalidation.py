@@ -8,7 +8,7 @@ import trio
 
 from qunfs.fuse_client.binding.notifications import drop_pages, to_kernel
 from qunfs.fuse_client.page_cache import PageCacheIO
-from qunfs.fuse_client.revalidation import IDLE_S, Revalidator
+from qunfs.fuse_client.revalidation import IDLE_S, PageCacheRevalidator
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.vfs.errors import StatusError
 from tests.contents.conftest import ALICE
@@ -30,7 +30,7 @@ async def reader(request, mount, nursery, monkeypatch):
     monkeypatch.setattr(to_kernel, "send", send)
     one.kernel.answered(obj, 3, one.files.find)
     pages, handle = PageCacheIO(one.kernel, one.files, one.io), await one.open(obj, os.O_RDONLY)
-    nursery.start_soon(Revalidator(one.service, one.files, one.kernel, pages, 1.0).run)
+    nursery.start_soon(PageCacheRevalidator(one.service, one.files, one.kernel, pages, 1.0).run)
     assert await pages.read(handle, 0, 3) == b"old"
     return SimpleNamespace(one=one, other=other, obj=obj, handle=handle, pages=pages, dropped=dropped)
 

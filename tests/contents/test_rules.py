@@ -12,7 +12,7 @@ from qunfs.blocks.read_ahead import STREAM_FROM
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.contents import FRESH_NS
 from qunfs.objects.ids import ROOT
-from qunfs.vfs import replicated
+from qunfs.vfs import replicated_backend
 from qunfs.vfs.errors import StatusError
 from tests.contents.conftest import ALICE, BOB, SUPERUSER
 
@@ -144,8 +144,8 @@ async def test_a_local_mount_that_takes_a_file_over_ends_its_root(mount):
 @pytest.mark.parametrize("files", [1, 12])
 @pytest.mark.parametrize("removed", [False, True])
 async def test_memory_is_bounded(mount, monkeypatch, files, removed):
-    monkeypatch.setattr(replicated, "FILE_HELD_MAX", 2 * BLOCK_BYTES)
-    monkeypatch.setattr(replicated, "HELD_MAX", 4 * BLOCK_BYTES)
+    monkeypatch.setattr(replicated_backend, "FILE_HELD_MAX", 2 * BLOCK_BYTES)
+    monkeypatch.setattr(replicated_backend, "HELD_MAX", 4 * BLOCK_BYTES)
     one, piece = mount(), random.Random(1).randbytes(100_000)
     handles = [await one.open(await one.create(b"%d" % number)) for number in range(files)]
     for number in range(files * removed):
@@ -162,7 +162,7 @@ async def test_a_file_that_stays_open_is_written_back(autojump_clock, mount):
     one = mount()
     obj = await one.create()
     await one.write(await one.open(obj), 0, b"a line")
-    await trio.sleep(replicated.WRITE_BACK_S + 1)
+    await trio.sleep(replicated_backend.WRITE_BACK_S + 1)
     assert await mount().get(obj) == b"a line"
 
 

@@ -4,13 +4,13 @@ from random import Random
 
 import msgpack
 
-from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Holder, Mode
+from qunfs.delegation.write_back_queue import Backlog
 from qunfs.nfs.calls import Reply, parse_answer
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.client.passes import View
+from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.disk_space import Room

@@ -10,8 +10,8 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.blocks.draft import Draft, Version
-from qunfs.blocks.encrypted_store import Batch, EncryptedStore
+from qunfs.blocks.draft import ContentsVersion, FileDraft
+from qunfs.blocks.encrypted_store import BlockBatch, EncryptedStore
 from qunfs.delegation.holder import Mode
 from qunfs.nfs.calls import changes_of, fattr3_of, parse_answer, query_call
 from qunfs.nfs.types import sattr3
@@ -204,9 +204,9 @@ async def test_a_kill_after_the_refusal_lets_no_rename_through(stage, holder, bl
     assert successor.log
 
 
-def draft_at(actor: Actor, blocks: Blocks) -> Draft:
-    reply, draft = actor.do(query_call(USER, "attr.contents", FILE)), Draft(EncryptedStore(blocks, SEAL))
-    draft.begin_at(Version(reply.result, reply.attributes(FILE).size))
+def draft_at(actor: Actor, blocks: Blocks) -> FileDraft:
+    reply, draft = actor.do(query_call(USER, "attr.contents", FILE)), FileDraft(EncryptedStore(blocks, SEAL))
+    draft.begin_at(ContentsVersion(reply.result, reply.attributes(FILE).size))
     return draft
 
 
@@ -344,7 +344,7 @@ async def test_a_commit_waits_for_room_and_not_for_an_empty_queue(holder, blocks
 
 
 async def test_the_writes_of_a_refused_commit_come_before_later_ones(blocks) -> None:
-    draft, theirs = Draft(EncryptedStore(blocks, SEAL)), Draft(EncryptedStore(blocks, SEAL))
+    draft, theirs = FileDraft(EncryptedStore(blocks, SEAL)), FileDraft(EncryptedStore(blocks, SEAL))
     draft.write(0, b"mine")
     earlier = copy.copy(draft)
     draft.begin_at((await draft.seal())[0])
@@ -388,7 +388,7 @@ def test_a_copy_gives_its_attributes_only_where_it_would_answer(stage, holder) -
 async def test_a_block_that_the_cache_has_dropped_is_read_from_the_queue(holder, blocks) -> None:
     vault = EncryptedStore(blocks, SEAL)
     vault.unstored = outbox(SimpleNamespace(holder=holder.client), blocks, 0).find
-    stored, queued = Batch(vault), Batch(vault)
+    stored, queued = BlockBatch(vault), BlockBatch(vault)
     names = [queued.add(b"queued", cached=False), stored.add(b"stored", cached=False)]
     await stored.store()
     holder.client.gather_here(writing(holder, FILE, b"one"), holder.now(), queued.sealed)

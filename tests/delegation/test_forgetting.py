@@ -19,8 +19,8 @@ from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call, Code, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.replica import duplicates
-from qunfs.protocol.replica.duplicates import SWEPT_MAX, key_of, outdated_bytes
+from qunfs.protocol.replica import duplicate_requests
+from qunfs.protocol.replica.duplicate_requests import SWEPT_MAX, key_of, outdated_bytes
 from qunfs.protocol.replica.execution import run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
 from tests.delegation.calls import DIR, FILE, USER, chmod, create, file, link, lookup, mkdir, remove, stat, vain
@@ -97,7 +97,7 @@ def test_answers_that_grow_are_kept_for_sixteen_sessions_too():
         for session in range(40):
             key = key_of(1, session.to_bytes(16))
             operation = Operation((), (), "", 1, b"", USER, START + 100 * sequence + session, sequence=sequence)
-            duplicates.remember(home.view, key, home.view.get(key), operation, answer, 16)
+            duplicate_requests.remember(home.view, key, home.view.get(key), operation, answer, 16)
     assert sum(len(entry) > 10_000 for _, entry in home.view.scan(b"\0d", b"\0e")) == 16
 
 
@@ -145,7 +145,7 @@ def test_a_client_whose_replies_were_lost_for_hours_is_told_that_nobody_knows():
 
 @pytest.mark.pure
 def test_a_first_attempt_runs_although_a_twin_with_a_fast_clock_has_moved_the_horizon(monkeypatch):
-    monkeypatch.setattr(duplicates, "CLIENT_BYTES_MAX", 0)
+    monkeypatch.setattr(duplicate_requests, "CLIENT_BYTES_MAX", 0)
     stage = Stage()
     for _ in range(17):
         twin = Actor(stage, 1)

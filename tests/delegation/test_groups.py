@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.client.group import Group, as_member
+from qunfs.protocol.client.update_batching import Group, as_member
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import MalformedMessage, NoRoom, OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.lease import new_lease

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from qunfs.delegation.holder import Mode
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.client.group import Group, as_member
+from qunfs.protocol.client.update_batching import Group, as_member
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import NoRoom, WrongType
 from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains

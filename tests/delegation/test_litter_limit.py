@@ -14,7 +14,7 @@ from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet
 from qunfs.protocol.model.lease import OPEN, new_lease, object_of
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Operation
-from qunfs.protocol.replica import litter
+from qunfs.protocol.replica import abandoned_record_limit
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.versions import VersionStore
 from tests.delegation.calls import DIR, USER, chmod, create, file, remove
@@ -30,7 +30,7 @@ LITTERER = 3
 
 @pytest.fixture(autouse=True)
 def _small_allowance(monkeypatch):
-    monkeypatch.setattr(litter, "ALLOWANCE", FEW)
+    monkeypatch.setattr(abandoned_record_limit, "ALLOWANCE", FEW)
 
 
 def _update(stage, obj, method=VOID, kind="attr", lease=b""):
@@ -153,7 +153,7 @@ def test_a_litterer_holds_up_nobody_else(stage):
 
 
 def test_status_names_a_client_on_the_word_of_two_replicas_for_a_while(monkeypatch):
-    monkeypatch.setattr(litter, "ALLOWANCE", 1000)
+    monkeypatch.setattr(abandoned_record_limit, "ALLOWANCE", 1000)
     stage, clients = Stage(), [SimpleNamespace(index=LITTERER, name="guest")]
     cluster = SimpleNamespace(clients=clients, quorums=QUORUMS, directory=Path("c"))
 

@@ -7,7 +7,7 @@ import pytest
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, WrongClock
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.replica import duplicates
+from qunfs.protocol.replica import duplicate_requests
 from tests.delegation.calls import DIR, FILE, chmod, create, mkdir, remove, stat
 from tests.delegation.stage import USERS, Actor, Stage
 from tests.delegation.test_forgetting import INCREMENT
@@ -70,7 +70,7 @@ def test_a_new_update_of_a_buried_file_is_told_that_it_is_gone(stage: Stage) -> 
 
 @pytest.mark.pure
 def test_an_attempt_that_has_lost_a_race_leaves_no_doubt(stage: Stage, monkeypatch) -> None:
-    monkeypatch.setattr(duplicates, "CLIENT_BYTES_MAX", 0)
+    monkeypatch.setattr(duplicate_requests, "CLIENT_BYTES_MAX", 0)
     actor = Actor(stage, 1)
     assert actor.end(actor.begin(INCREMENT)).result == pack(1)
     for _ in range(18):

@@ -5,28 +5,28 @@ import pytest
 from qunfs.delegation.holder import Mode
 from qunfs.nfs.calls import parse_answer
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.client.recheck import KeptAnswer
+from qunfs.protocol.client.recheck import CachedAnswer
 from tests.delegation.calls import DIR, FILE, chmod, create, mkdir, remove, stat
 from tests.delegation.stage import Actor, Stage
 
 
-def outcome(actor: Actor, kept: KeptAnswer) -> tuple[list[KeptAnswer], set[int]]:
+def outcome(actor: Actor, kept: CachedAnswer) -> tuple[list[CachedAnswer], set[int]]:
     ticket = actor.client.submit_recheck([kept], actor.now())
     actor.go_on()
     return actor.end(ticket).result
 
 
-def recheck(actor: Actor, kept: KeptAnswer) -> KeptAnswer:
+def recheck(actor: Actor, kept: CachedAnswer) -> CachedAnswer:
     (present,), doubtful = outcome(actor, kept)
     assert not doubtful
     return present
 
 
-def with_a_kept_answer(stage: Stage) -> tuple[Actor, KeptAnswer]:
+def with_a_kept_answer(stage: Stage) -> tuple[Actor, CachedAnswer]:
     reader = Actor(stage, 3)
     assert stage.other.do(mkdir(ROOT, b"dir", DIR)).ok
     assert stage.other.do(create(DIR, b"file", FILE)).ok
-    return reader, recheck(reader, KeptAnswer(stat(FILE)))
+    return reader, recheck(reader, CachedAnswer(stat(FILE)))
 
 
 def test_an_answer_is_kept_until_its_object_changes(stage: Stage) -> None:
@@ -53,6 +53,6 @@ def test_one_replica_that_is_behind_does_not_keep_an_old_answer(stage: Stage, be
 
 def test_an_answer_is_doubted_while_a_holder_may_have_queued_changes(stage: Stage) -> None:
     holder, reader = stage.holder(Mode.ASYNC), Actor(stage, 3)
-    (kept,), _ = outcome(reader, KeptAnswer(stat(FILE)))
+    (kept,), _ = outcome(reader, CachedAnswer(stat(FILE)))
     assert holder.knows(chmod(FILE, 0o604))
     assert outcome(reader, kept)[1] == {FILE}

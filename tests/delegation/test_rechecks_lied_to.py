@@ -9,7 +9,7 @@ import pytest
 from qunfs.delegation.holder import Mode
 from qunfs.nfs.calls import parse_answer
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.client.recheck import KeptAnswer
+from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.model.errors import MalformedMessage, ObjectBuried
 from qunfs.protocol.model.history import ZERO_HISTORY
 from qunfs.protocol.model.messages import Query, QueryReply, QueryResult, Shown, StatusReply
@@ -80,7 +80,7 @@ class Reader(Actor):
 
     def __init__(self, stage: Stage) -> None:
         super().__init__(stage, READER)
-        self.kept = [KeptAnswer(stat(obj)) for obj in FILES]
+        self.kept = [CachedAnswer(stat(obj)) for obj in FILES]
 
     def receive(self, server: int, payload: bytes) -> None:
         with contextlib.suppress(MalformedMessage):  # A driver would close the connection.

@@ -13,7 +13,7 @@ import yaml
 
 from qunfs import cluster
 from qunfs.base import paths
-from qunfs.cli.deploy import Kind, deploy
+from qunfs.cli.deploy import DeployTarget, deploy
 from qunfs.deploy import host_files
 from qunfs.host import mounts
 from qunfs.host.processes import is_retired
@@ -44,7 +44,7 @@ def tool(name: str, *words: str | Path) -> str:
 
 def test_systemd_accepts_the_units_and_finds_them_confined(made: Path, tmp_path: Path) -> None:
     (made / "servers/2/blocks").symlink_to(tmp_path / "disk")
-    deploy(Kind.SYSTEMD, made, tmp_path / "units")
+    deploy(DeployTarget.SYSTEMD, made, tmp_path / "units")
     units = sorted((tmp_path / "units").iterdir())
     assert len(units) == 7
     assert [unit.name for unit in units if "Families=AF_NETLINK" in unit.read_text()] == ["qunfs-nfs.service"]
@@ -63,7 +63,7 @@ def test_network_disks_come_before_the_units_and_the_clusters_mounts_after_them(
     (tmp_path / "fstab").write_text("\n".join(lines))
     monkeypatch.setattr(host_files, "FSTAB", tmp_path / "fstab")
     (made / "clients/client-1/contents").symlink_to(tmp_path / "disk")
-    deploy(Kind.SYSTEMD, made, units)
+    deploy(DeployTarget.SYSTEMD, made, units)
     names = []
     for where in ("/mnt/a-b ü", made, tmp_path / "disk"):
         names.append(tool("systemd-escape", "--path", "--suffix=mount", where).strip())
@@ -79,14 +79,14 @@ def test_network_disks_come_before_the_units_and_the_clusters_mounts_after_them(
 
 def test_a_second_cluster_needs_a_name_and_keeps_it(made: Path, tmp_path: Path) -> None:
     units, second = tmp_path / "units", cluster.create(tmp_path / "second", b=0, contents="replicated").directory
-    deploy(Kind.SYSTEMD, made, units)
+    deploy(DeployTarget.SYSTEMD, made, units)
     first = {path: path.read_text() for path in units.iterdir()}
     with pytest.raises(LocalError, match="its own --name"):
-        deploy(Kind.SYSTEMD, second, units)
-    deploy(Kind.SYSTEMD, second, units, name="two")
-    deploy(Kind.SYSTEMD, second, units, force=True)
+        deploy(DeployTarget.SYSTEMD, second, units)
+    deploy(DeployTarget.SYSTEMD, second, units, name="two")
+    deploy(DeployTarget.SYSTEMD, second, units, force=True)
     with pytest.raises(LocalError, match="has the units qunfs-two-"):
-        deploy(Kind.SYSTEMD, second, units, force=True, name="three")
+        deploy(DeployTarget.SYSTEMD, second, units, force=True, name="three")
     assert {path: path.read_text() for path in first} == first
     added = set(units.iterdir()) - set(first)
     assert {path.name for path in added} == {path.name.replace("qunfs", "qunfs-two") for path in first}
@@ -95,8 +95,8 @@ def test_a_second_cluster_needs_a_name_and_keeps_it(made: Path, tmp_path: Path) 
 
 
 def test_taking_the_units_of_another_cluster_gets_a_warning(made: Path, tmp_path: Path, capsys) -> None:
-    deploy(Kind.SYSTEMD, made, tmp_path / "units")
-    deploy(Kind.SYSTEMD, cluster.create(tmp_path / "second", b=0).directory, tmp_path / "units", force=True)
+    deploy(DeployTarget.SYSTEMD, made, tmp_path / "units")
+    deploy(DeployTarget.SYSTEMD, cluster.create(tmp_path / "second", b=0).directory, tmp_path / "units", force=True)
     assert f"was for {made}" in capsys.readouterr().err
 
 
@@ -106,25 +106,27 @@ def test_a_server_whose_folder_was_renamed_is_not_retired(tmp_path: Path) -> Non
     assert not is_retired(one, 0)
 
 
-@pytest.mark.parametrize(("kind", "name"), [(Kind.COMPOSE, "a"), *((Kind.SYSTEMD, one) for one in ("", "a/b", "a@"))])
-def test_an_unusable_name_is_refused(tmp_path: Path, kind: Kind, name: str) -> None:
+@pytest.mark.parametrize(
+    ("kind", "name"), [(DeployTarget.COMPOSE, "a"), *((DeployTarget.SYSTEMD, one) for one in ("", "a/b", "a@"))]
+)
+def test_an_unusable_name_is_refused(tmp_path: Path, kind: DeployTarget, name: str) -> None:
     with pytest.raises(typer.BadParameter, match="--name"):
         deploy(kind, tmp_path, tmp_path, name=name)
 
 
 def test_an_edited_file_is_replaced_only_by_force(made: Path, tmp_path: Path) -> None:
     for _ in range(2):
-        deploy(Kind.SYSTEMD, made, tmp_path)
+        deploy(DeployTarget.SYSTEMD, made, tmp_path)
     (tmp_path / "qunfs-upkeep.service").write_text("mine")
     with pytest.raises(LocalError, match="--force"):
-        deploy(Kind.SYSTEMD, made, tmp_path)
+        deploy(DeployTarget.SYSTEMD, made, tmp_path)
     assert (tmp_path / "qunfs-upkeep.service").read_text() == "mine"
-    deploy(Kind.SYSTEMD, made, tmp_path, force=True)
+    deploy(DeployTarget.SYSTEMD, made, tmp_path, force=True)
     assert "ExecStart" in (tmp_path / "qunfs-upkeep.service").read_text()
 
 
-@pytest.mark.parametrize("kind", [Kind.COMPOSE, Kind.KUBERNETES])
-def test_containers_need_addresses_of_their_own(made: Path, tmp_path: Path, kind: Kind) -> None:
+@pytest.mark.parametrize("kind", [DeployTarget.COMPOSE, DeployTarget.KUBERNETES])
+def test_containers_need_addresses_of_their_own(made: Path, tmp_path: Path, kind: DeployTarget) -> None:
     with pytest.raises(LocalError, match="qunfs init --servers"):
         deploy(kind, made, tmp_path / "out")
     assert not (tmp_path / "out").exists()
@@ -133,12 +135,12 @@ def test_containers_need_addresses_of_their_own(made: Path, tmp_path: Path, kind
 @pytest.mark.parametrize("name", ["50%", "a\nb", 'a"b', "$HOME"])
 def test_a_path_that_would_mean_something_else_is_refused(made: Path, tmp_path: Path, name: str) -> None:
     with pytest.raises(LocalError, match="is not allowed in deployment files"):
-        deploy(Kind.SYSTEMD, made.rename(tmp_path / name), tmp_path / "out")
+        deploy(DeployTarget.SYSTEMD, made.rename(tmp_path / name), tmp_path / "out")
 
 
 def test_prometheus_is_told_of_every_server_and_of_the_jobs_that_the_rules_expect(tmp_path: Path) -> None:
     made = cluster.create(tmp_path / "c", b=0, t=1, addresses=[(host, 9000) for host in ("a", "b", "c", "fd00::1")])
-    deploy(Kind.MONITORING, made.directory, tmp_path)
+    deploy(DeployTarget.MONITORING, made.directory, tmp_path)
     file = yaml.safe_load((tmp_path / "prometheus.yml").read_text())
     jobs = {job["job_name"]: job["static_configs"][0]["targets"] for job in file["scrape_configs"]}
     assert jobs["qunfs-replicas"] == ["a:9470", "b:9471", "c:9472", "[fd00::1]:9473"]
@@ -176,7 +178,7 @@ def test_a_log_of_the_operators_own_is_left_alone(made: Path) -> None:
 
 
 def test_logrotate_needs_to_send_no_signal(made: Path, tmp_path: Path) -> None:
-    deploy(Kind.LOGROTATE, made, tmp_path)
+    deploy(DeployTarget.LOGROTATE, made, tmp_path)
     with logger(made / "log/mount-m.log", 0) as process:
         have_logged(process, "before")
         tool("logrotate", "--force", "--state", tmp_path / "state", tmp_path / "qunfs")
@@ -204,12 +206,12 @@ def test_root_leaves_logs_to_the_owner_and_writes_through_none_of_their_links(ma
 @pytest.mark.parametrize(
     ("kind", "host", "engine", "restart"),
     [
-        (Kind.COMPOSE, "172.28.0.1{}", "docker", "--force-recreate server-{}"),
-        (Kind.KUBERNETES, "qunfs-{}", "kubectl", "delete pod qunfs-{}-0"),
+        (DeployTarget.COMPOSE, "172.28.0.1{}", "docker", "--force-recreate server-{}"),
+        (DeployTarget.KUBERNETES, "qunfs-{}", "kubectl", "delete pod qunfs-{}-0"),
     ],
 )
 def test_roll_restarts_in_turn_and_stops_at_a_server_that_is_not_back(
-    tmp_path: Path, kind: Kind, host: str, engine: str, restart: str
+    tmp_path: Path, kind: DeployTarget, host: str, engine: str, restart: str
 ) -> None:
     made = cluster.create(tmp_path / "c", addresses=[(host.format(server), 9000) for server in range(6)])
     deploy(kind, made.directory, tmp_path)

@@ -9,7 +9,18 @@ import trio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from qunfs.dump.lines import Directory, End, Header, InvalidLine, Item, Line, Name, as_argument, pack_line, parse_line
+from qunfs.dump.lines import (
+    Directory,
+    EntryLine,
+    Header,
+    InvalidLine,
+    Line,
+    ObjectMetadata,
+    TrailerLine,
+    as_argument,
+    pack_line,
+    parse_line,
+)
 from qunfs.dump.loading import LINE_BYTES_MAX, lines_of, verify
 from qunfs.objects.codes import COOKIE_MAX, TIME_MIN, ftype3
 from qunfs.objects.dump_loading import CTIME_MAX
@@ -31,7 +42,7 @@ EXAMPLES = settings(max_examples=60, derandomize=True)
 
 
 @st.composite
-def items(draw: st.DrawFn, kind: ftype3) -> Item:
+def items(draw: st.DrawFn, kind: ftype3) -> ObjectMetadata:
     size, store, generation, rdev, target = 0, b"", 0, (0, 0), b""
     if kind is ftype3.NF3REG:
         size, generation = draw(st.integers(0, (1 << 63) - 1)), draw(st.integers(0, 5))
@@ -46,7 +57,9 @@ def items(draw: st.DrawFn, kind: ftype3) -> Item:
     links = 2 if kind is ftype3.NF3DIR else draw(st.integers(1, 65_000))
     owner, times = (draw(WORDS), draw(WORDS)), (draw(TIMES), draw(TIMES), draw(TIMES))
     mode = draw(st.integers(0, 0o7777))
-    return Item(Attributes(kind, mode, links, *owner, size, rdev, *times, store, generation), target, draw(XATTRS))
+    return ObjectMetadata(
+        Attributes(kind, mode, links, *owner, size, rdev, *times, store, generation), target, draw(XATTRS)
+    )
 
 
 @st.composite
@@ -59,13 +72,13 @@ def lines(draw: st.DrawFn) -> Line:
             draw(st.none() | st.binary(min_size=16, max_size=16)),
         )
     if way == 1:
-        return End(*(draw(st.integers(0)) for _ in range(3)), draw(st.booleans()), "0123456789abcdef" * 4)
+        return TrailerLine(*(draw(st.integers(0)) for _ in range(3)), draw(st.booleans()), "0123456789abcdef" * 4)
     if way == 2:
         return Directory(draw(DIRECTORIES), draw(DIRECTORIES), draw(COOKIES), draw(items(ftype3.NF3DIR)))
     kind = draw(st.sampled_from(ftype3))
     if kind is ftype3.NF3DIR:
-        return Name(draw(DIRECTORIES), draw(NAMES), draw(COOKIES), draw(DIRECTORIES), kind, None)
-    return Name(draw(DIRECTORIES), draw(NAMES), draw(COOKIES), draw(FILES), kind, draw(st.none() | items(kind)))
+        return EntryLine(draw(DIRECTORIES), draw(NAMES), draw(COOKIES), draw(DIRECTORIES), kind, None)
+    return EntryLine(draw(DIRECTORIES), draw(NAMES), draw(COOKIES), draw(FILES), kind, draw(st.none() | items(kind)))
 
 
 def plain(line: object) -> object:

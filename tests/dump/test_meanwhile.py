@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from qunfs.dump.lines import Name, parse_line
+from qunfs.dump.lines import EntryLine, parse_line
 from qunfs.nfs.types import RENAME_NOREPLACE, sattr3
 from qunfs.objects.ids import ROOT
 from tests.dump.conftest import dump, load, new_core, tree_of
@@ -83,7 +83,7 @@ async def test_a_tree_that_never_stands_still_is_whole_in_the_dump(bench: Bench,
     data, written = await dump(bench, still_s=0.0)
     assert bench.meanwhile.done
     assert (written.left_out, written.mended) == (0, 0)
-    names = [line for line in map(parse_line, data.splitlines(keepends=True)) if isinstance(line, Name)]
+    names = [line for line in map(parse_line, data.splitlines(keepends=True)) if isinstance(line, EntryLine)]
     assert {line.obj: line.where for line in names if line.name == b"stays"} == quiet
     aside = {line.obj for line in names if line.name == b"%016x" % line.obj}  # These were moved in every round.
     assert len(aside) == written.set_aside

@@ -17,7 +17,7 @@ from qunfs.dump import copy as copy_module
 from qunfs.dump import writing
 from qunfs.dump.consistent_read import ROUNDS_MAX, ConsistentReader
 from qunfs.dump.copy import ASIDE, NamespaceCopy
-from qunfs.dump.reading import Reader
+from qunfs.dump.reading import MetadataWalk
 from qunfs.dump.taking import write_copy
 from qunfs.dump.writing import DumpStats, LineGenerator
 from qunfs.nfs.calls import query_call
@@ -96,7 +96,7 @@ async def walk(bench: Bench, act: Act | None = None, still_s: float | None = Non
     with NamespaceCopy(N) as copy, closing(TableRows()) as table:
         copy._db.set_progress_handler(lambda: next(steps) < 0, 100)
         core = Interrupted(bench, copy, act)
-        settling = ConsistentReader(core, bench.replicas, threshold(1), copy, Reader(core, copy, N, quiet), quiet)
+        settling = ConsistentReader(core, bench.replicas, threshold(1), copy, MetadataWalk(core, copy, N, quiet), quiet)
         moment = await settling.run(still_s)
         written = await LineGenerator(copy, table.put, quiet, moment).give()
         written.set_aside = settling.set_aside

@@ -2,7 +2,7 @@
 
 import pytest
 
-from qunfs.fsck.checks import suspicions
+from qunfs.fsck.fault_detection import suspicions
 from qunfs.fsck.findings import Kind
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.fsck_methods import lost_name

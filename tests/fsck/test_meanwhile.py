@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from qunfs.fsck import check
-from qunfs.fsck.checks import suspicions
+from qunfs.fsck.fault_detection import suspicions
 from qunfs.fsck.findings import Fault
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT

@@ -28,7 +28,7 @@ from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin, Replica
 from qunfs.scan.walk import SUPERUSER
-from qunfs.upkeep.inventory import Inventory
+from qunfs.upkeep.inventory import BlockInventory
 from qunfs.upkeep.reference_scan import ReferenceScan
 from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.support.harness import Harness
@@ -129,7 +129,7 @@ class Yard(Harness):
     async def survey(self, settle: bool) -> tuple[dict[int, bytes], dict[int, int]]:
         """As gc does (``settle``) or scrub: the root of each file, and the litter."""
         roots: dict[int, bytes] = {}
-        with Inventory(self.quorums.n) as inventory:
+        with BlockInventory(self.quorums.n) as inventory:
             survey = ReferenceScan(self, SimpleNamespace(quorums=self.quorums), None, inventory, _quiet)
             await survey.find_files(lambda obj, _, root: roots.update({obj: root}), settle)
         return roots, survey.litter

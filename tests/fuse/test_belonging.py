@@ -12,7 +12,7 @@ import pytest
 
 from qunfs import cluster
 from qunfs.cli.handover import handover
-from qunfs.cluster import Cluster, changing
+from qunfs.cluster import Cluster, config_updates
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs import journal, store_ownership
 from qunfs.vfs.content_store import ContentStore
@@ -118,11 +118,11 @@ def test_a_copy_that_is_still_tied_to_its_cluster_is_refused(
 
 
 def test_a_cluster_keeps_its_folder_through_all_changes(first: Cluster, folder: Path) -> None:
-    changing.add_client(first.directory, "new")
-    changing.remove_client(first.directory, "client-2")
-    changing.rotate_client(first.directory, "client-1")
-    changing.rotate_server(first.directory, 0)
-    changing.enable_contents(first.directory)
+    config_updates.add_client(first.directory, "new")
+    config_updates.remove_client(first.directory, "client-2")
+    config_updates.rotate_client(first.directory, "client-1")
+    config_updates.rotate_server(first.directory, 0)
+    config_updates.enable_contents(first.directory)
     open_folder(cluster.load(first.directory.rename(folder.with_name("moved"))), folder).close()
 
 

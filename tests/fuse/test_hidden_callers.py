@@ -15,7 +15,7 @@ import pytest
 from qunfs.fuse_client.binding.attributes import entry_attributes, in_kernel
 from qunfs.fuse_client.binding.handlers import Handlers
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
-from qunfs.fuse_client.callers import AccessCheck, Capability, CredentialCache, NonRootRunner, to_open, to_set
+from qunfs.fuse_client.callers import AccessCheck, Capability, CredentialCache, NonRootRequestRunner, to_open, to_set
 from qunfs.nfs.types import fattr3, ftype3
 from qunfs.protocol.model.operation import Credentials
 from tests.fuse.conftest import REPOSITORY, as_user, needs_root, refused
@@ -106,7 +106,7 @@ async def test_nor_if_the_kernel_may_have_ignored_the_new_owner():
     async def getattr_(who, obj):
         return SimpleNamespace(obj_attributes=now)
 
-    callers = NonRootRunner(
+    callers = NonRootRequestRunner(
         SimpleNamespace(getattr=getattr_), SimpleNamespace(inodes=SimpleNamespace(now=float)), CredentialCache()
     )
     entry_attributes(now._replace(uid=USER), 1.0)
@@ -152,7 +152,7 @@ def tell():
             return SimpleNamespace(obj_attributes=now)
 
         files = SimpleNamespace(inodes=SimpleNamespace(now=float))
-        callers = NonRootRunner(SimpleNamespace(getattr=getattr_), files, CredentialCache())
+        callers = NonRootRequestRunner(SimpleNamespace(getattr=getattr_), files, CredentialCache())
         return lambda *needs: callers._reconsider(0, WHO, needs)
 
     yield tell

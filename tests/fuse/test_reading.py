@@ -27,7 +27,7 @@ from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.files import FileTable
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.replication import Replication
+from qunfs.vfs.replication import RunningBlockAccess
 from tests.contents.conftest import SEAL, Blocks
 from tests.fuse.test_ahead import OPEN, OWNER, Distant
 from tests.simulation.clock import WALL_ORIGIN_NS
@@ -118,7 +118,7 @@ async def pair(request, tmp_path, monkeypatch, nursery, blocks, autojump_clock):
     monkeypatch.setattr(path_resolver, "path_of_open", path_of_open)
     replicas = Replicas(genesis_rows(1000, 1000, 0o777, WALL_ORIGIN_NS))
     with closing(ContentStore(tmp_path / "w")) as there, closing(ContentStore(tmp_path / "r")) as here:
-        one, other = (Replication(EncryptedStore(blocks, SEAL), lambda: None, nursery) for _ in range(2))
+        one, other = (RunningBlockAccess(EncryptedStore(blocks, SEAL), lambda: None, nursery) for _ in range(2))
         reader = Reader(replicas, here, other, **getattr(request, "param", {}))
         nursery.start_soon(reader.mount.ahead.run)
         yield reader, Writer(replicas, there, one)

@@ -8,9 +8,9 @@ import pytest
 from qunfs import cluster
 from qunfs.cluster import resizing
 from qunfs.health.codes import Code
-from qunfs.health.guard import Action, faults_left, obstacles, still_restarting
 from qunfs.health.problems import Health, problems, verdict
-from qunfs.health.view import RegisterRecords
+from qunfs.health.stop_safety import Action, faults_left, obstacles, still_restarting
+from qunfs.health.view import PublishedRecords
 from qunfs.protocol.model.quorum import threshold
 from tests.health.views import CASES, everywhere, view_of
 from tests.watching.tools import here
@@ -76,7 +76,7 @@ def test_snapshots_are_not_blamed_for_a_quota_that_they_do_not_hold(made):
     only_live_files = everywhere(usage=usage._replace(bytes=usage.clients[1]))
     for change in (
         {"blocks": only_live_files | {0: {"usage": usage}}},
-        {"records": RegisterRecords(True, gc={"bytes": 9})},
+        {"records": PublishedRecords(True, gc={"bytes": 9})},
     ):
         assert not problems(view_of(made, **case | change))
 

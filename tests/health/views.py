@@ -5,8 +5,8 @@ from types import SimpleNamespace
 
 from qunfs.blocks.messages import CatalogRow, Usage
 from qunfs.health.replicas import ClusterStatus
-from qunfs.health.view import BlockServerStatus, ClusterView, ProbeResult, RegisterRecords, ResizeProgress, ResizeStage
-from qunfs.snapshots.catalog import Listing
+from qunfs.health.view import BlockServerStatus, ClusterView, ProbeResult, PublishedRecords, ResizeProgress, ResizeStage
+from qunfs.snapshots.catalog import CatalogEntry
 from qunfs.upkeep.schedule import JobRecord
 
 NOW, DAY = 4_000_000_000, 86400
@@ -22,7 +22,7 @@ def view_of(made, replicas=None, blocks=None, **fields):
     status = ClusterStatus(made, [None if change is None else healthy | change for change in changes])
     store = BlockServerStatus(True, None, FULL._replace(free=1 << 40), 0, [SNAPSHOT])
     stores = {server: replace(store, **(blocks or {}).get(server, {})) for server in range(made.n)}
-    return ClusterView(status, NOW, blocks=stores, **{"records": RegisterRecords(True), **fields})
+    return ClusterView(status, NOW, blocks=stores, **{"records": PublishedRecords(True), **fields})
 
 
 def mount(**fields):
@@ -58,21 +58,23 @@ CASES = {
     "SNAPSHOTS_HOLD_SPACE": {"blocks": {0: {"usage": FULL}}},
     "SNAPSHOTS_HOLD_QUOTA": {
         "blocks": everywhere(usage=Usage(0, 9, 2 << 30, 1 << 40, 1 << 40, {1: 1 << 30})),
-        "records": RegisterRecords(True, gc={"bytes": 9 << 30}),
+        "records": PublishedRecords(True, gc={"bytes": 9 << 30}),
     },
-    "FILES_UNREADABLE": {"records": RegisterRecords(True, {"lost_files": 3})},
-    "SNAPSHOTS_DAMAGED": {"records": RegisterRecords(True, {"damaged_snapshots": 1})},
-    "COPIES_MISSING": {"records": RegisterRecords(True, {"short": 1})},
-    "BLOCK_SERVER_ACCUSED": {"records": RegisterRecords(True, {"suspects": [{"server": 0, "evidence": "malformed"}]})},
-    "UPKEEP_FAILED": {"records": RegisterRecords(True, upkeep={"gc": JobRecord(NOW, failures=1)})},
-    "UPKEEP_LATE": {"records": RegisterRecords(True, upkeep={"gc": JobRecord(NOW - 4 * DAY)})},
+    "FILES_UNREADABLE": {"records": PublishedRecords(True, {"lost_files": 3})},
+    "SNAPSHOTS_DAMAGED": {"records": PublishedRecords(True, {"damaged_snapshots": 1})},
+    "COPIES_MISSING": {"records": PublishedRecords(True, {"short": 1})},
+    "BLOCK_SERVER_ACCUSED": {"records": PublishedRecords(True, {"suspects": [{"server": 0, "evidence": "malformed"}]})},
+    "UPKEEP_FAILED": {"records": PublishedRecords(True, upkeep={"gc": JobRecord(NOW, failures=1)})},
+    "UPKEEP_LATE": {"records": PublishedRecords(True, upkeep={"gc": JobRecord(NOW - 4 * DAY)})},
     "SNAPSHOT_MISSED": {"blocks": everywhere(catalog=[])},
-    "SNAPSHOT_INCONSISTENT": {"inconsistent_snapshot": Listing(SNAPSHOT.at_ns, SNAPSHOT.head, SNAPSHOT.until_ns, (1,))},
+    "SNAPSHOT_INCONSISTENT": {
+        "inconsistent_snapshot": CatalogEntry(SNAPSHOT.at_ns, SNAPSHOT.head, SNAPSHOT.until_ns, (1,))
+    },
     "NAMESPACE_LOST": {"has_lost_namespace": True},
     "RESIZE_UNFINISHED": {"resize": ResizeProgress(ResizeStage.SWITCHED, [])},
     "BLOCKS_UNKNOWN": {"blocks": {0: {"losses": None}}},
-    "SCRUB_UNKNOWN": {"records": RegisterRecords()},
-    "NO_CLIENT_KEYS": {"has_client_keys": False, "records": RegisterRecords()},
+    "SCRUB_UNKNOWN": {"records": PublishedRecords()},
+    "NO_CLIENT_KEYS": {"has_client_keys": False, "records": PublishedRecords()},
     "CLIENT_OUTDATED": {"mounts": [mount(file_version=1)]},
     "CLIENT_CUT_OFF": {"replicas": {0: {"clients": []}}},
     "CLOCK_SKEWED": {"replicas": {0: {"clock_ahead_s": 60.0}}},

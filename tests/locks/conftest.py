@@ -18,8 +18,8 @@ from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.files import FileTable
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.locking import FileLocks, LockerIdentity
-from qunfs.vfs.replication import Replication
+from qunfs.vfs.lock_coherence import FileLocks, LockerIdentity
+from qunfs.vfs.replication import RunningBlockAccess
 from tests.contents.conftest import ALICE, SEAL, SUPERUSER, Blocks
 from tests.fuse.namespace import new_core
 
@@ -71,7 +71,7 @@ class Site:
     def __init__(self, core, store, blocks, nursery, place):
         self.core, self.link = core, Link(core)
         service = MetadataService(self.link, 6, random.Random(core.client).getrandbits)
-        replication = Replication(EncryptedStore(blocks, SEAL), lambda: None, nursery, grace_s=lambda: 86400)
+        replication = RunningBlockAccess(EncryptedStore(blocks, SEAL), lambda: None, nursery, grace_s=lambda: 86400)
         self.files = files = FileTable(store, Inodes(1.0, trio.current_time), replication=replication)
         seat = LockerIdentity(core.client, place, f"site {core.client}", nursery)
         self.locks = FileLocks(service, seat, files, lambda s, locker: NoPages(FileLayer(s, store, files, locker)))

@@ -6,9 +6,9 @@ import operator
 import pytest
 import trio
 
+from qunfs.locks.claim_keeper import BUSY_S
 from qunfs.locks.claims import Claim, ClaimClient
 from qunfs.locks.interfaces import ClockReading
-from qunfs.locks.keeper import BUSY_S
 from qunfs.locks.ranges import EVERYTHING
 from qunfs.locks.recall_mailbox import RELY_S
 from qunfs.locks.recall_tracker import SILENCE_S
@@ -20,7 +20,7 @@ from qunfs.protocol.model.lease import RECALL
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
 from qunfs.vfs.errors import StatusError
-from qunfs.vfs.locking import TrioRuntime
+from qunfs.vfs.lock_coherence import TrioRuntime
 from tests.contents.conftest import ALICE, BOB
 from tests.locks.conftest import TRIP_S, fails, lock
 from tests.locks.test_rules import revoke

@@ -6,9 +6,9 @@ import random
 import pytest
 import trio
 
+from qunfs.locks.claim_keeper import BUSY_S
 from qunfs.locks.claims import Claim
 from qunfs.locks.competing_claims import CompetingClaims
-from qunfs.locks.keeper import BUSY_S
 from qunfs.locks.ranges import EVERYTHING, Kind, Span, covers, in_the_way, outline
 from qunfs.locks.recall_tracker import EVASIONS_MAX
 from qunfs.locks.table import LockTable, Request
@@ -124,7 +124,7 @@ async def test_ranges_that_unlocking_has_split_block_no_free_bytes(site, clock):
 
 
 async def test_a_claim_that_cannot_be_cut_further_gives_enolck_until_there_are_few_locks(site, clock, monkeypatch):
-    monkeypatch.setattr("qunfs.locks.keeper.HELD_MAX", 3)
+    monkeypatch.setattr("qunfs.locks.claim_keeper.HELD_MAX", 3)
     monkeypatch.setattr("qunfs.locks.ranges.HELD_MAX", 3)
     a, b = site(), site()
     obj = await lock_even_bytes(a, 10)

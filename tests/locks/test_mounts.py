@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 
-from qunfs.cluster.changing import add_client
+from qunfs.cluster.config_updates import add_client
 from qunfs.host import mounts
 from tests.contents.machines import PATIENCE_S, opened, run, running
 from tests.fuse.conftest import refused

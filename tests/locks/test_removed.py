@@ -6,8 +6,8 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from qunfs.locks.claim_keeper import IDLE_S, LINGER_S
 from qunfs.locks.claims import Claim, ClaimClient
-from qunfs.locks.keeper import IDLE_S, LINGER_S
 from qunfs.locks.ranges import EVERYTHING, Kind, Span
 from qunfs.locks.recall_tracker import ASK_AGAIN_S, SILENCE_S
 from qunfs.nfs.types import nfsstat3, sattr3

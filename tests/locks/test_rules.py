@@ -6,8 +6,8 @@ import random
 import pytest
 import trio
 
+from qunfs.locks.claim_keeper import IDLE_S
 from qunfs.locks.claims import ClaimClient
-from qunfs.locks.keeper import IDLE_S
 from qunfs.locks.ranges import Kind
 from qunfs.locks.recall_mailbox import RELY_S
 from qunfs.locks.recall_tracker import ASK_AGAIN_S, SILENCE_S

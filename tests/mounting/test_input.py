@@ -15,7 +15,7 @@ from qunfs import cluster
 from qunfs.cli import man_pages
 from qunfs.cli.command_tree import outline
 from qunfs.cli.main import plain_errors
-from qunfs.cluster import Cluster, changing, tables
+from qunfs.cluster import Cluster, config_updates, tables
 from qunfs.cluster.file import text_of
 from qunfs.daemons.mount_options import parse_options, typed_options
 from qunfs.host import fuse_checks, mounts, processes
@@ -60,7 +60,7 @@ def test_it_is_the_same_cluster_however_it_was_saved(made: Cluster, tmp_path: Pa
 def test_a_file_in_utf_16_can_be_changed(made: Cluster, tmp_path: Path, warned: list) -> None:
     shutil.copytree(made.directory, tmp_path, dirs_exist_ok=True)
     loaded(tmp_path, SAVED["Notepad"](text_of(made)))
-    changing.set_quota(tmp_path, "client-1", 4096)
+    config_updates.set_quota(tmp_path, "client-1", 4096)
     assert cluster.load(tmp_path).client().quota_bytes == 4096
     assert (tmp_path / "cluster.toml.old").read_text() == text_of(made)
     assert warned == []

@@ -11,7 +11,7 @@ import pytest
 
 from qunfs.net.limits import NetworkLimits
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.server.fair_scheduler import Turns
+from qunfs.server.fair_scheduler import FairScheduler
 
 FRAME_MAX = DEFAULT_LIMITS.frame_bytes_max
 
@@ -136,7 +136,7 @@ def test_a_flood_in_turns_over_sockets_is_answered_whole_and_in_order(bench: Any
     """Each look at the clock is half a turn later: two frames of a peer are served at once."""
     server, flooder, quiet = bench.server(), bench.client("client-1"), bench.client("client-2")
     ticks = itertools.count()
-    turns = Turns(
+    turns = FairScheduler(
         SimpleNamespace(
             on_connected=server.on_connected,
             on_closed=server.on_closed,

@@ -13,7 +13,7 @@ from qunfs.driver.base import REDIAL_FIRST_S, REDIAL_MAX_S
 from qunfs.driver.client import QuClient
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY
-from qunfs.protocol.model.protocols import PROTOCOL
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ import trio
 from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd import nfs_updates
-from qunfs.nfsd.access import Access
+from qunfs.nfsd.access import ExportChecker
 from qunfs.nfsd.connections import DEFAULT_BOUNDS
 from qunfs.nfsd.exports import Exports, parse_line
 from qunfs.nfsd.file_data import FileData
@@ -95,7 +95,7 @@ class Site:
     def start(self, *lines, exports=None, core=None, folder=None, key=b"k" * 32, bounds=DEFAULT_BOUNDS):
         """The superuser at one more server."""
         number = 10 + len(self.servers)
-        access = Access(exports or exports_of(*lines or [OPEN]), key)
+        access = ExportChecker(exports or exports_of(*lines or [OPEN]), key)
         core, folder = core or self.core.other_client(number), folder or self._folder / str(number)
         self.servers.append(Server(core, number, folder, access, bounds, self.replication))
         return Caller(self.servers[-1])

@@ -13,8 +13,8 @@ from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.driver.wall_clock import WALL
 from qunfs.nfsd import arrival_times
 from qunfs.nfsd.arrival_times import RECENT_S, CallExpired, TimestampingReader
-from qunfs.vfs import replicated
-from qunfs.vfs.replication import Replication
+from qunfs.vfs import replicated_backend
+from qunfs.vfs.replication import RunningBlockAccess
 from tests.contents.conftest import SEAL, Blocks
 from tests.nfsd.caller import ok
 from tests.nfsd.in_process import site, together
@@ -47,7 +47,7 @@ async def servers(site, nursery, blocks, monkeypatch, request):
 
     monkeypatch.setattr(trio.to_thread, "run_sync", here)
     if getattr(request, "param", "replicated") == "replicated":
-        site.replication = Replication(EncryptedStore(blocks, SEAL), lambda: None, nursery)
+        site.replication = RunningBlockAccess(EncryptedStore(blocks, SEAL), lambda: None, nursery)
     both = site.start(), site.start()
     for one in both:
         nursery.start_soon(one.server.data.report_idle)
@@ -75,7 +75,7 @@ async def test_unstable_writes_are_dropped_once_the_file_has_changed(
     ok(await new.put(file, b"older", how=FILE_SYNC))
     ok(await new.put(file, newer, how=FILE_SYNC))
     if then == "spill":
-        monkeypatch.setattr(replicated, "FILE_HELD_MAX", 1)
+        monkeypatch.setattr(replicated_backend, "FILE_HELD_MAX", 1)
     if then == "commit":
         ok(await old.commit(file))
     elif then in ("write", "spill"):
@@ -102,7 +102,7 @@ async def test_a_write_has_another_time_than_a_mount_gives_in_the_same_tick(serv
 
 async def test_a_server_that_works_alone_drops_nothing(servers, file, autojump_clock, monkeypatch):
     nfs, _ = servers
-    monkeypatch.setattr(replicated, "FILE_HELD_MAX", 1)
+    monkeypatch.setattr(replicated_backend, "FILE_HELD_MAX", 1)
     results = await together(*[nfs.put(file, b"x", offset) for offset in range(9)], nfs.commit(file))
     results += [await nfs.put(file, b"y"), await nfs.put(file, b"z", 1)]
     ok(await nfs.setattr(file, {"mode": 0o600}))

@@ -12,7 +12,7 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, new_id, type_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import TYPE_KEY, Call, Code, Credentials, MethodClass, Operation
-from qunfs.protocol.model.protocols import PROTOCOL
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.execution import run_query, run_update
 from tests.nfs.tree import check_tree
 from tests.support.local_qu import START_NS, LocalQu, State

@@ -14,7 +14,7 @@ import pytest
 import typer
 
 from qunfs.cli import completion, man_pages
-from qunfs.cli.command_tree import Command, outline
+from qunfs.cli.command_tree import CommandHelp, outline
 from qunfs.cli.program import program
 from tests.packaging.environments import run
 
@@ -41,7 +41,7 @@ def needs(program: str) -> pytest.MarkDecorator:
 
 
 @pytest.fixture(scope="module")
-def top() -> Command:
+def top() -> CommandHelp:
     """With a command that the generators have never heard of."""
     app = program([])
 
@@ -52,7 +52,7 @@ def top() -> Command:
 
 
 @pytest.fixture
-def share(top: Command, tmp_path: Path) -> Path:
+def share(top: CommandHelp, tmp_path: Path) -> Path:
     for name, text in (man_pages.files(top) | completion.files(top) | {"work/some-file": ""}).items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text, "utf-8")
@@ -60,7 +60,7 @@ def share(top: Command, tmp_path: Path) -> Path:
 
 
 @needs("groff")
-def test_every_command_has_a_page_that_says_what_its_help_says(top: Command, share: Path) -> None:
+def test_every_command_has_a_page_that_says_what_its_help_says(top: CommandHelp, share: Path) -> None:
     for command in top.walk():
         page = share / f"man/man1/{command.path.replace(' ', '-')}.1"
         shown = " ".join(run("groff", "-man", "-Tutf8", "-ww", "-P-cbu", "-rLL=2000n", page).split())

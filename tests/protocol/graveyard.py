@@ -21,7 +21,7 @@ from qunfs.protocol.model.operation import Call, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
-from qunfs.protocol.replica.closing import due_before, is_closed
+from qunfs.protocol.replica.reaping_rule import due_before, is_closed
 from qunfs.protocol.replica.state_machine import Origin, Send
 from tests.support.harness import CREDENTIALS, Harness
 

@@ -8,7 +8,7 @@ from qunfs.protocol.model.history import ZERO_TIMESTAMP, Kind, LogicalTimestamp
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Status
 from qunfs.protocol.model.operation import Code, Method, Operation
-from qunfs.protocol.replica.duplicates import CLIENT_BYTES_MAX, ENTRY_BYTES_MIN
+from qunfs.protocol.replica.duplicate_requests import CLIENT_BYTES_MAX, ENTRY_BYTES_MIN
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
 from qunfs.protocol.store.versions import VersionStore

@@ -2,7 +2,7 @@
 
 import pytest
 
-from qunfs.protocol.client.lateness import Lateness
+from qunfs.protocol.client.delay_budget import Lateness
 from qunfs.protocol.client.quorum_rpc import PROBE_MIN_S, QuorumRpc
 from qunfs.protocol.model.messages import BODY_HEADER, Type
 from qunfs.protocol.model.quorum import threshold

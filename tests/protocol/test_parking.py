@@ -4,7 +4,7 @@ from dataclasses import replace
 
 from qunfs.protocol.model.history import ZERO
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.replica.parking import Parking
+from qunfs.protocol.replica.waiting_requests import Parking
 
 KEYS = [(obj, ZERO.lt, None) for obj in range(3)]
 

@@ -8,7 +8,7 @@ import pytest
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.client.group import Group, as_member
+from qunfs.protocol.client.update_batching import Group, as_member
 from qunfs.protocol.model.errors import MalformedMessage, NoRoom, OutcomeUnknown
 from qunfs.protocol.model.history import Kind, ReplicaHistory, method
 from qunfs.protocol.model.messages import TOMBSTONE, Recall, Status, Type

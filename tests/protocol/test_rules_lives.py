@@ -7,13 +7,13 @@ from collections.abc import Mapping, Sequence
 
 import pytest
 
-from qunfs.protocol.client.server_lives import Renewals
+from qunfs.protocol.client.server_incarnations import Renewals
 from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory, method
 from qunfs.protocol.model.messages import BeginReply, LivesReply, RecallReply
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
-from qunfs.protocol.replica.life_numbers import LIFE_STEP, Life, count_of, life_after, start_after
-from qunfs.protocol.replica.lives import Lives
+from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, Life, count_of, life_after, start_after
+from qunfs.protocol.replica.incarnation_tracking import Lives
 from qunfs.protocol.replica.startup import Beginning, Outdated, Stage
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore

@@ -12,9 +12,9 @@ from qunfs.protocol.client.repair_plan import Inline
 from qunfs.protocol.client.update_round import _InlineRepairRound, _note_complaints
 from qunfs.protocol.model.history import ZERO, Kind
 from qunfs.protocol.model.messages import AskTurns, Status, Type, UpdateReply
-from qunfs.protocol.replica import turns
+from qunfs.protocol.replica import time_slicing
 from qunfs.protocol.replica.state_machine import Origin
-from qunfs.protocol.replica.turns import SLOT_S, Turns
+from qunfs.protocol.replica.time_slicing import SLOT_S, Turns
 from tests.protocol.contention import ELSEWHERE, FOUGHT_FOR, RIVAL, Rival, Site, Worker
 from tests.support.records import barrier_at, history_of
 
@@ -86,18 +86,20 @@ def test_who_is_put_off_is_told_when_its_turn_comes() -> None:
 
 def _order(start: float, clients: Sequence[int]) -> list[int]:
     """Clients in the order of their places in the round that begins then."""
-    return sorted(clients, key=lambda client: turns._place(round(start / ROUND_S), client))
+    return sorted(clients, key=lambda client: time_slicing._place(round(start / ROUND_S), client))
 
 
 def test_who_is_silent_keeps_nobody_waiting() -> None:
     begins = int(START / ROUND_S)
-    start = next(t * ROUND_S for t in range(begins, begins + 99) if min(turns._place(t, c) for c in (1, 2))[0] > 2)
+    start = next(
+        t * ROUND_S for t in range(begins, begins + 99) if min(time_slicing._place(t, c) for c in (1, 2))[0] > 2
+    )
     first, second = _order(start, (1, 2))
     object_turns = Turns()
     object_turns.begin(first, (A,), start)
     assert object_turns.wait(first, (A,), start + 0.001) == 0
-    assert object_turns.wait(second, (A,), start + turns._IDLE_S - 0.01) > 0
-    assert object_turns.wait(second, (A,), start + turns._IDLE_S + 0.002) == 0
+    assert object_turns.wait(second, (A,), start + time_slicing._IDLE_S - 0.01) > 0
+    assert object_turns.wait(second, (A,), start + time_slicing._IDLE_S + 0.002) == 0
     assert object_turns.wait(first, (A,), start + 0.07) == 0
     assert object_turns.wait(second, (A,), start + 0.08) > 0
 

@@ -11,8 +11,8 @@ import trio.testing
 
 from qunfs import cluster
 from qunfs.bench.system import temporary_replicas
-from qunfs.cluster.changing import add_client, remove_client, rotate_client
-from qunfs.cluster.signatures import Signatures
+from qunfs.cluster.config_updates import add_client, remove_client, rotate_client
+from qunfs.cluster.signatures import ClientSignatures
 from qunfs.driver.registers import open_registers
 from qunfs.host import processes
 from qunfs.net.tls import Peer
@@ -43,12 +43,12 @@ class Stage:
         self.reload(cluster.create(directory / "c", b=1))
 
     def reload(self, new):
-        self.cluster, keys = new, Signatures(new)
+        self.cluster, keys = new, ClientSignatures(new)
         self.servers = [RegisterServer(table, keys.writers, keys, self.quota) for table in self.tables]
 
     def client(self, name):
         number = self.cluster.client(name).index
-        client = RegisterClient(self.variant, number, Signatures(self.cluster, name))
+        client = RegisterClient(self.variant, number, ClientSignatures(self.cluster, name))
         client.wall_ns, self.numbers[client] = WALL_NS, number
         return client
 

@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from qunfs import cluster
-from qunfs.cluster.signatures import Signatures
+from qunfs.cluster.signatures import ClientSignatures
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, OperationRefused
 from qunfs.protocol.store.interface import MemoryRows
@@ -190,7 +190,7 @@ def test_the_table_is_scanned_for_foreign_registers_only_once():
 
 def test_a_signature_is_of_one_client_and_one_message(tmp_path):
     made = cluster.create(tmp_path, b=0)
-    signature, reader = Signatures(made, "client-1").sign(b"m"), Signatures(made)
+    signature, reader = ClientSignatures(made, "client-1").sign(b"m"), ClientSignatures(made)
     assert reader.verifies(1, b"m", signature)
     for wrong in ((2, b"m", signature), (99, b"m", signature), (1, b"n", signature), (1, b"m", signature[:9])):
         assert not reader.verifies(*wrong)

@@ -5,7 +5,7 @@ import lzma
 from pathlib import Path
 
 from qunfs.blocks import tree
-from qunfs.blocks.draft import Version
+from qunfs.blocks.draft import ContentsVersion
 from qunfs.blocks.names import name_of
 from tests.contents.conftest import Blocks
 from tests.contents.test_pieces import alive, opened
@@ -14,7 +14,7 @@ from tests.released.make_trees import COMMITS, FAR, LENGTH
 
 async def test_stacks_over_a_tree_and_over_its_blocks():
     made = json.loads(lzma.decompress(Path(__file__).with_name("trees-da5ad75.json.xz").read_bytes()))
-    blocks, version = Blocks(), Version(bytes.fromhex(made["root"]), made["size"])
+    blocks, version = Blocks(), ContentsVersion(bytes.fromhex(made["root"]), made["size"])
     blocks.kept = {name_of(sealed): sealed for sealed in map(bytes.fromhex, made["blocks"])}
     found = alive(blocks, version.root)
     assert {name for _, name in found} == set(blocks.kept)

@@ -20,11 +20,11 @@ from qunfs.blocks.client import BlockClient
 from qunfs.blocks.encryption import ContentsCipher
 from qunfs.blocks.messages import GET, PROMISE, CatalogRow, Status, Verb
 from qunfs.blocks.names import name_of
-from qunfs.cluster import changing, resizing
+from qunfs.cluster import config_updates, resizing
 from qunfs.cluster.resize_gate import ResizeGate
 from qunfs.host import processes
+from qunfs.protocol.model.change_feed_pages import ROWS_MAX, START, ChangeFeedPage
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.news import ROWS_MAX, START, News
 from qunfs.protocol.model.quorum import threshold
 from qunfs.resize.blocks import BlockMover
 from qunfs.snapshots.catalog import Catalog
@@ -180,7 +180,7 @@ async def test_a_block_with_a_single_copy_arrives(move):
 
 async def test_a_block_arrives_although_a_liar_hides_it_and_another_holder_is_down(move, autojump_clock):
     blocks = await move.put(1, 3, at=[0, 1, LIAR])
-    nothing = (Status.OK, messages.pack_news(News(b"", START, False)))
+    nothing = (Status.OK, messages.pack_news(ChangeFeedPage(b"", START, False)))
     move.old.lies[LIAR] = lambda request, honest: nothing if asks(request, Verb.NEWS) else honest
     move.old.down.add(0)
     await move.one_pass()
@@ -225,7 +225,7 @@ async def test_an_endless_list_is_cut_off(move):
             return honest
         pages.append(row(name_of(b"%d" % len(pages))))
         assert len(pages) < ROWS_MAX, "it is still being asked"
-        return Status.OK, messages.pack_news(News(pages[-1], START, True))
+        return Status.OK, messages.pack_news(ChangeFeedPage(pages[-1], START, True))
 
     move.old.lies[LIAR] = endless
     for _ in range(2):
@@ -456,7 +456,7 @@ def test_what_happens_up_to_the_seal_is_there_afterwards():
     data, late = os.urandom(len(LARGE)), []
 
     with running(0) as site, ThreadPoolExecutor(1) as beside:
-        changing.set_quota(site.cluster.directory, UPKEEP, 1 << 30)
+        config_updates.set_quota(site.cluster.directory, UPKEEP, 1 << 30)
         site.reread()
         pictures = {}
 

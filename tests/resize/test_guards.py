@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.admin.members import reload_replicas
+from qunfs.admin.membership_changes import reload_replicas
 from qunfs.admin.resize import ResizeRun, as_key
 from qunfs.admin.session import OBJECTS_KEPT
 from qunfs.block_server.request_handler import RequestHandler, may_ask
@@ -32,14 +32,14 @@ from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY, resize_methods
 from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.model.change_feed_pages import START
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, OperationRefused
-from qunfs.protocol.model.messages import AskNews, NewsReply
-from qunfs.protocol.model.news import START
+from qunfs.protocol.model.messages import ChangeFeedReply, ChangeFeedRequest
 from qunfs.protocol.model.operation import SESSION_BYTES, Call
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocols import RESIZING
+from qunfs.protocol.model.protocol_numbers import RESIZING
 from qunfs.protocol.model.quorum import threshold
-from qunfs.protocol.replica.news import news_of
+from qunfs.protocol.replica.change_feed_replies import news_of
 from qunfs.protocol.replica.state_machine import Origin, Replica
 from qunfs.scan.walk import SUPERUSER
 from qunfs.server.service import Service
@@ -244,7 +244,7 @@ def test_replicas_run_raw_methods_only_for_the_keys(sets, call):
 
 def test_replicas_tell_news_only_to_the_keys_and_to_root(sets):
     old, _ = sets
-    question = AskNews(START).pack(1)
+    question = ChangeFeedRequest(START).pack(1)
     assert len(at_a_replica(old.resize.copy)[0].step(0, Origin(False, 1, 2), question)) == 1
     harness = at_a_replica(old.client())[0]
     assert len(harness.step(0, Origin(False, 1, 2), question)) == 1
@@ -376,10 +376,10 @@ def test_a_client_with_all_rights_can_do_nothing_that_the_keys_can(running):
     async def ask_with_the_key():
         core = QuClient(as_key(old, "copy"), "copy", REGISTRY, OBJECTS_KEPT)
         async with core.running():
-            return await core.ask(0, AskNews(START), PATIENCE_S)
+            return await core.ask(0, ChangeFeedRequest(START), PATIENCE_S)
 
     trio.run(try_everything, old)
-    assert isinstance(trio.run(ask_with_the_key), NewsReply)
+    assert isinstance(trio.run(ask_with_the_key), ChangeFeedReply)
     expect(new, "client-1", "not open yet")
     expect(old, "client-1")
     expect(new, "open")

@@ -9,7 +9,7 @@ import trio
 from qunfs.admin.resize import ResizeRun
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks.names import name_of
-from qunfs.cluster import changing
+from qunfs.cluster import config_updates
 from qunfs.host import processes
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import ROOT_ROW
@@ -76,7 +76,7 @@ def test_a_check_that_runs_into_a_quota_keeps_the_old_servers_for_another_client
     with running(0) as site, resized_by_command(site) as resize:
         before, taken = site.planted(), site.take()
         site.do(remove_all)
-        changing.set_quota(site.cluster.directory, OPERATOR, 1000)
+        config_updates.set_quota(site.cluster.directory, OPERATOR, 1000)
         monkeypatch.setattr(BlockMover, "_copy", hear_nothing)
         said = site.text("resize", "-t", 1, "--client", OPERATOR, code=3)
         site.reread()

@@ -18,7 +18,7 @@ ALIKE_MAX = 20
 def recording():
     from qunfs.objects import REGISTRY
     from qunfs.protocol.model.limits import DEFAULT_LIMITS
-    from qunfs.protocol.model.protocols import protocol_of
+    from qunfs.protocol.model.protocol_numbers import protocol_of
     from qunfs.protocol.replica import execution
     from qunfs.protocol.replica.state_machine import Replica
     from tests.mutants.patching import wrap

@@ -22,7 +22,7 @@ ARCHIVE = Path(__file__).with_name("previous.tar.xz")
 PROTOCOL_12 = Path(__file__).with_name("protocol-12.tar.xz")
 """The source of 136d1957, which is not a release. No release has 12 as its newest protocol."""
 SAME_BYTES = Path(__file__).with_name("same_bytes.txt")
-NUMBERS = "qunfs/protocol/model/protocols.py"
+NUMBERS = "qunfs/protocol/model/protocol_numbers.py"
 _NUMBER = re.compile(r"^PROTOCOL: Final = (\d+)$", re.MULTILINE)
 _NOT_SOURCE = shutil.ignore_patterns("__pycache__", "version.txt", "*.so")
 _SYMLINK = "    node.view.put(TARGET_ROW, target)\n"

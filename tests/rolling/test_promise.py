@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.objects import REGISTRY
-from qunfs.protocol.model.protocols import FIRST, RESIZING, version_in
+from qunfs.protocol.model.protocol_numbers import FIRST, RESIZING, version_in
 from tests.objects.outcomes import ARGUMENTS, outcomes
 from tests.rolling import releases
 from tests.rolling.releases import SAME_BYTES, THIS
@@ -34,12 +34,23 @@ DEFINES_BYTES = re.compile(r"Struct\(|struct\.pack|^_?(\w+_)?(FORMAT|MAGIC)\b|CR
 ALSO = (
     *("blocks/names", "blocks/encryption", "block_server/losses", "cluster/history"),
     *("net/handshake", "net/version_negotiation"),
-    *("protocol/model/packing", "protocol/model/private_ids", "protocol/store/resting", "nfsd/locks/monitor_list"),
+    *(
+        "protocol/model/packing",
+        "protocol/model/private_ids",
+        "protocol/store/idle_compression",
+        "nfsd/locks/monitor_list",
+    ),
     *("objects/genesis", "snapshots/table", "upkeep/notices", "upkeep/job_records", "nfsd/handles"),
-    *("delegation/backlog", "delegation/commit_timestamps", "own_types/execution", "own_types/values", "own_types/ids"),
+    *(
+        "delegation/write_back_queue",
+        "delegation/commit_timestamps",
+        "own_types/execution",
+        "own_types/values",
+        "own_types/ids",
+    ),
     *(f"protocol/replica/{one}" for one in ("startup", "litter", "learning_rule", "queries", "object_sync")),
     *("protocol/replica/state_machine", "nfsd/reply_cache", "locks/locker", "host/mounts", "host/reloading"),
-    *("upkeep/presence", "upkeep/garbage_collection", "upkeep/scrubbing", "cluster/tables"),
+    *("upkeep/mount_heartbeats", "upkeep/garbage_collection", "upkeep/scrubbing", "cluster/tables"),
 )
 """These define formats without the usual signs."""
 NOT_OURS = (

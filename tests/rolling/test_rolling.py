@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from qunfs.protocol.model.protocols import FIRST, OLDEST, RESIZING
+from qunfs.protocol.model.protocol_numbers import FIRST, OLDEST, RESIZING
 from tests.rolling import load
 from tests.rolling.releases import THIS
 from tests.support.programs import eventually, needs_fuse, qunfs

@@ -9,17 +9,17 @@ import pytest
 
 from qunfs import cluster
 from qunfs.driver import client as driver
-from qunfs.driver.base import Driver
+from qunfs.driver.base import ClientNetworkDriver
 from qunfs.net import version_negotiation
 from qunfs.net.tls import Peer
 from qunfs.net.version_negotiation import PeerVersions, caller_untrusted, greeted_untrusted, greeting, name_to_call
-from qunfs.protocol.client.group import Group, as_member
 from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.client.update_batching import Group, as_member
 from qunfs.protocol.model import operation
 from qunfs.protocol.model.errors import MalformedMessage, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import CHAIN, GROUP, NO_ARGUMENT, Call, Method, MethodClass, Registry
-from qunfs.protocol.model.protocols import OLDEST, PROTOCOL, PROTOCOL_END, version_in
+from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL, PROTOCOL_END, version_in
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
 from tests.support.harness import CREDENTIALS, Harness, Process
@@ -181,7 +181,7 @@ def test_a_client_sends_the_next_protocol_only_when_a_quorum_has_greeted_with_it
     """Its own file is ahead of the servers' here, and a call may come before the greetings."""
     monkeypatch.setattr(driver, "PROTOCOL", NEXT)
     monkeypatch.setattr(driver, "OLDEST", PROTOCOL)
-    monkeypatch.setattr(Driver, "on_connected", lambda *_: None)
+    monkeypatch.setattr(ClientNetworkDriver, "on_connected", lambda *_: None)
     with closing(driver.QuClient(replace(cluster.create(tmp_path / "c"), protocol=NEXT), None, Registry())) as core:
         assert core._client._context.limits.protocol == PROTOCOL
         for server in ALL:

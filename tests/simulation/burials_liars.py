@@ -15,7 +15,7 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.parsing import number_untrusted
-from qunfs.protocol.replica.life_numbers import LIFE_STEP
+from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP
 from qunfs.protocol.replica.state_machine import Send
 from tests.simulation.liars import Liar
 from tests.simulation.life_liars import LifeLiar

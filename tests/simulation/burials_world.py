@@ -6,7 +6,7 @@ from random import Random
 from typing import Final
 
 from qunfs.protocol.model.history import ZERO_HISTORY, LogicalTimestamp
-from qunfs.protocol.replica.closing import is_closed
+from qunfs.protocol.replica.reaping_rule import is_closed
 from tests.simulation.burials_oracles import BurialOracles
 from tests.simulation.network import Address
 from tests.simulation.oracles import Violation

@@ -6,10 +6,10 @@ from functools import partial
 from string import ascii_lowercase
 from typing import TYPE_CHECKING, Final
 
-from qunfs.delegation.backlog import _FOLDED, Backlog
 from qunfs.delegation.conflicts import SETATTR
 from qunfs.delegation.holder import TAKE_AFTER, Holder, Mode
 from qunfs.delegation.lease_lifecycle import THROUGH_MAX, UPDATES_BEFORE
+from qunfs.delegation.write_back_queue import _FOLDED, Backlog
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT, is_directory, type_of
@@ -21,7 +21,7 @@ from qunfs.protocol.model.lease import (
     RETURN,
     STEP,
     TAKE,
-    Stage,
+    WriteBackStage,
     home_of_chains,
     new_lease,
     object_of,
@@ -318,7 +318,7 @@ class Abuser(Mount):
     def _answer_late(self, lease: bytes) -> None:
         """Tell a reader that the queue is empty, and queue again at once."""
         oracles = self.world.oracles
-        if self.up and oracles.state(object_of(lease)) and (row := oracles.row_of(lease)).stage is Stage.ASKED:
+        if self.up and oracles.state(object_of(lease)) and (row := oracles.row_of(lease)).stage is WriteBackStage.ASKED:
             for steps in (row.steps, row.steps + 1):
                 self._send(STEP, object_of(lease), lease, pack((row.serial, steps)))
             self._settle()

@@ -9,7 +9,7 @@ from qunfs.protocol.model.lease import (
     RECALL,
     STEP,
     LeaseRow,
-    Stage,
+    WriteBackStage,
     new_lease,
     object_of,
     serial_of,
@@ -61,7 +61,7 @@ class LeaseLiar(Liar):
             named = with_leases(new_lease(self.chance.choice((1, 2)), TAG, 2), int(Code.OK), result.answer)
             return "invented leases", result._replace(code=Code.DELEGATED, answer=named)
         row = unpack_lease_row(result.answer)
-        if row.stage is not Stage.ASKED:
+        if row.stage is not WriteBackStage.ASKED:
             return None
         return "false stages", result._replace(answer=row._replace(steps=row.flushed_at).pack())
 
@@ -92,7 +92,7 @@ class Pest(Mount):
     def _step(self, lease: bytes, row: LeaseRow, more: int) -> None:
         obj, serial = object_of(lease), serial_of(lease)
         method, argument = STEP, pack((serial, row.steps))
-        name = "asking without end" if row.stage is Stage.QUEUING else "the holder's steps"
+        name = "asking without end" if row.stage is WriteBackStage.QUEUING else "the holder's steps"
         if not more and self.chance.random() < 0.4:
             method, argument, name = RECALL, pack(serial), "recalls by a reader"
         own = self.chance.choice((b"", new_lease(self.address.index, TAG, serial)))

@@ -12,7 +12,14 @@ from typing import Final
 
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.history import Candidate, LogicalTimestamp
-from qunfs.protocol.model.lease import LeaseRow, LeaseState, Stage, is_lease_object, object_of, unpack_lease_row
+from qunfs.protocol.model.lease import (
+    LeaseRow,
+    LeaseState,
+    WriteBackStage,
+    is_lease_object,
+    object_of,
+    unpack_lease_row,
+)
 from qunfs.protocol.model.messages import Type
 from qunfs.protocol.model.operation import Call, Context, MethodClass, MethodFailed, Operation, Registry
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
@@ -216,11 +223,11 @@ class DelegationOracles(TreeOracles):
                 self._renewed[lease] = self._clock.now
         if row.state == LeaseState.RECALLED:
             self._recalled.setdefault(lease, self._clock.now)
-        if row.stage is Stage.ASKED:
+        if row.stage is WriteBackStage.ASKED:
             self._asked_since.setdefault(lease, self._clock.now)
         elif row.state == LeaseState.OPEN:
             self._asked_since.pop(lease, None)
-            self.seen["returns to queuing"] += row.steps > 0 and row.stage is Stage.QUEUING
+            self.seen["returns to queuing"] += row.steps > 0 and row.stage is WriteBackStage.QUEUING
 
     def _took_effect(self, asked: Asked, version: LogicalTimestamp) -> None:
         if asked.takes_in is not None:

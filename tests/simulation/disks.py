@@ -13,8 +13,8 @@ from random import Random
 from typing import Final
 
 from qunfs.protocol.model.quorum import mask_of
-from qunfs.protocol.replica.learning import WHOLE
-from qunfs.protocol.replica.life_numbers import UNKNOWN
+from qunfs.protocol.replica.incarnation_numbering import UNKNOWN
+from qunfs.protocol.replica.replica_rebuild import WHOLE
 from qunfs.protocol.replica.startup import Outdated, Stage
 from qunfs.protocol.store.interface import MemoryRows
 from tests.simulation.bounds import lives_max

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.messages import BODY_HEADER
 from qunfs.protocol.model.parsing import number_untrusted
-from qunfs.protocol.replica.life_numbers import is_of_now
+from qunfs.protocol.replica.incarnation_numbering import is_of_now
 
 if TYPE_CHECKING:
     from tests.simulation.servers import BenignServer

@@ -11,7 +11,7 @@ from qunfs.protocol.model.history import ZERO_HISTORY, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Begin, BeginReply, LivesReply, Recall, RecallReply, Reply, ToServer, Type
 from qunfs.protocol.model.parsing import number_untrusted
-from qunfs.protocol.replica.life_numbers import LIFE_STEP, MARK_BITS, life_after
+from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, MARK_BITS, life_after
 from qunfs.protocol.replica.startup import HAS_PAST
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows

@@ -17,7 +17,7 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ATTRIBUTES_TYPE
 from qunfs.objects.resize_methods import PAGE_BYTES
 from qunfs.objects.state import ATTRIBUTES_ROW, unpack_attributes
-from qunfs.protocol.model.news import DEAD, ID_BYTES
+from qunfs.protocol.model.change_feed_pages import DEAD, ID_BYTES
 from qunfs.protocol.model.operation import TYPE_KEY
 from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.simulation.objects import entries, pack

@@ -7,17 +7,17 @@ from math import inf
 from types import coroutine
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.delegation.backlog import Backlog, Entry
 from qunfs.delegation.commit_timestamps import NEVER, oldest_stamp, stamped
 from qunfs.delegation.holder import Holder, Mode
+from qunfs.delegation.write_back_queue import Backlog, Entry
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.contents import COMMIT
 from qunfs.objects.ids import is_directory
-from qunfs.protocol.client.group import as_member
 from qunfs.protocol.client.state_machine import Completion
+from qunfs.protocol.client.update_batching import as_member
 from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
 from qunfs.protocol.model.lease import LEASE_S
 from qunfs.protocol.model.operation import Answer, Call

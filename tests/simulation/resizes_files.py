@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from qunfs.delegation.backlog import Backlog
-from qunfs.delegation.copies import split_report
 from qunfs.delegation.holder import TAKE_AFTER, Holder, Mode
+from qunfs.delegation.object_copies import split_report
+from qunfs.delegation.write_back_queue import Backlog
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, fattr3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY

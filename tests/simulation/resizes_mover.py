@@ -7,8 +7,8 @@ from unittest import mock
 import trio
 
 from qunfs.protocol.client.context import Question
-from qunfs.protocol.client.passes import View
-from qunfs.protocol.client.recheck import KeptAnswer
+from qunfs.protocol.client.lease_exemptions import View
+from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.messages import Reply
 from qunfs.protocol.model.operation import Answer, Call, Credentials
@@ -75,7 +75,7 @@ class Key(Process):
             return await self._finish(self.client.submit_question(server, question, self.now()))
         return None
 
-    async def recheck(self, kept: Sequence[KeptAnswer]) -> tuple[list[KeptAnswer], set[int]]:
+    async def recheck(self, kept: Sequence[CachedAnswer]) -> tuple[list[CachedAnswer], set[int]]:
         return await self._finish(self.client.submit_recheck(kept, self.now()))
 
     async def flush_lease(self, credentials: Credentials, lease: bytes) -> bool:

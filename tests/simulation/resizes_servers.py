@@ -7,9 +7,9 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from qunfs.objects import REGISTRY
+from qunfs.protocol.model.change_feed_pages import DEAD, HOLD_S, ID_BYTES, OBJECT_BYTES, ChangeFeedPage
 from qunfs.protocol.model.history import ZERO_TIMESTAMP
-from qunfs.protocol.model.messages import NewsReply, StatusReply, SyncReply, Type
-from qunfs.protocol.model.news import DEAD, HOLD_S, ID_BYTES, OBJECT_BYTES, News
+from qunfs.protocol.model.messages import ChangeFeedReply, StatusReply, SyncReply, Type
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 from qunfs.protocol.replica.admission import Rights, Squash
@@ -218,8 +218,8 @@ class TwoFaced(Gated):
             rows = b"".join(rows[at : at + OBJECT_BYTES] for at in starts if self.chance.random() < 0.4)
         else:
             rows = b"".join(islice(self._inventions(), 3))
-        news = News(rows, cursor, more or self._tale == "endless news")
-        return [send._replace(payload=NewsReply(news).pack(number))]
+        news = ChangeFeedPage(rows, cursor, more or self._tale == "endless news")
+        return [send._replace(payload=ChangeFeedReply(news).pack(number))]
 
     def _inventions(self) -> Iterator[bytes]:
         late = ZERO_TIMESTAMP._replace(time=1 << 50).pack()

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from qunfs.protocol.model.messages import Begin
-from qunfs.protocol.replica.life_numbers import MARK_BITS, life_after
+from qunfs.protocol.replica.incarnation_numbering import MARK_BITS, life_after
 from qunfs.protocol.replica.state_machine import Send
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.running import _in_child

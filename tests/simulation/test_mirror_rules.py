@@ -17,13 +17,22 @@ from qunfs.objects.resize_methods import PAGE_BYTES, PUT, READ_NAMESPACE
 from qunfs.objects.state import ATTRIBUTES_ROW
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.model import lease
+from qunfs.protocol.model.change_feed_pages import (
+    CHANGES_MAX,
+    DEAD,
+    HOLD_S,
+    ID_BYTES,
+    ROWS_MAX,
+    START,
+    ChangeLog,
+    is_same_log,
+)
 from qunfs.protocol.model.errors import MalformedMessage, OperationRefused
 from qunfs.protocol.model.history import ZERO_TIMESTAMP
-from qunfs.protocol.model.messages import AskNews, Hold, Reply, Sync, SyncReply
-from qunfs.protocol.model.news import CHANGES_MAX, DEAD, HOLD_S, ID_BYTES, ROWS_MAX, START, ChangeLog, is_same_log
+from qunfs.protocol.model.messages import ChangeFeedRequest, Reply, Sync, SyncReply, UpdatePauseRequest
 from qunfs.protocol.model.operation import FIRST_ROW, NO_ARGUMENT, Call, Credentials
-from qunfs.protocol.model.protocols import MIRRORS, RESIZING
-from qunfs.protocol.replica.holds import Holds
+from qunfs.protocol.model.protocol_numbers import MIRRORS, RESIZING
+from qunfs.protocol.replica.update_pauses import UpdatePauses
 from qunfs.protocol.store.row_log import RowLog
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.resize.objects import ObjectMover
@@ -100,7 +109,9 @@ class MirrorScene(Scene):
 
     def hold(self, begin: bool = True, who: Way | None = None) -> bool:
         """Ask all replicas, and return whether they hold."""
-        (is_holding,) = {(who or self.admin).reply(server, Hold(begin)).values["holding"] for server in range(6)}
+        (is_holding,) = {
+            (who or self.admin).reply(server, UpdatePauseRequest(begin)).values["holding"] for server in range(6)
+        }
         return is_holding
 
     def difference(self, who: Way, **options: Any) -> SyncReply:
@@ -196,7 +207,9 @@ def test_a_cursor_that_has_left_the_ring_gets_everything() -> None:
 
 
 @pytest.mark.parametrize(
-    "question", [AskNews(START), Sync(A, ZERO_TIMESTAMP, ZERO_TIMESTAMP, b"", True)], ids=["lists", "differences"]
+    "question",
+    [ChangeFeedRequest(START), Sync(A, ZERO_TIMESTAMP, ZERO_TIMESTAMP, b"", True)],
+    ids=["lists", "differences"],
 )
 def test_only_root_may_ask(scene: MirrorScene, question: Question) -> None:
     scene.old.rights[ADMIN] = replace(RIGHTS, read_write=False)
@@ -381,7 +394,7 @@ def test_only_admin_clients_get_a_hold(scene: MirrorScene, limit: dict[str, Any]
 
 
 def test_updates_run_for_as_long_as_they_were_held() -> None:
-    holds = Holds()
+    holds = UpdatePauses()
     holds.begin(1, 0.0)
     holds.end(0.5)
     holds.begin(2, 0.9)
@@ -391,7 +404,7 @@ def test_updates_run_for_as_long_as_they_were_held() -> None:
 
 def test_all_holds_share_a_budget() -> None:
     """After a quiet day, ever new connections ask for 1,000 s.  They get 5 s and a fiftieth."""
-    holds, held_s = Holds(), 0.0
+    holds, held_s = UpdatePauses(), 0.0
     holds.begin(0, -86_400.0)
     holds.end(-86_400.0)
     for tick in range(10_000):

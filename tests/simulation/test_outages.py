@@ -7,14 +7,14 @@ import msgpack
 import pytest
 
 from qunfs.delegation import conflicts
-from qunfs.delegation.backlog import Backlog, Entry
+from qunfs.delegation.write_back_queue import Backlog, Entry
 from qunfs.objects.state import unpack_attributes
-from qunfs.protocol.client import gone, update
+from qunfs.protocol.client import removal_check, update
 from qunfs.protocol.model import lease
 from qunfs.protocol.model.errors import WrongClock
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import ThresholdQuorums
-from qunfs.protocol.replica import marks
+from qunfs.protocol.replica import delegation_checks
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.running import _in_child
 from tests.simulation.runner import Workers, complaint, run
@@ -74,7 +74,10 @@ def _ctimes_guard_the_queue() -> None:
 
 def _removals_meet_no_conflict() -> None:
     """A queued removal or rename runs whatever others have done to the object that goes."""
-    wrap(marks.is_in_conflict, lambda real, member, views: not member.method.startswith("dir.") and real(member, views))
+    wrap(
+        delegation_checks.is_in_conflict,
+        lambda real, member, views: not member.method.startswith("dir.") and real(member, views),
+    )
 
 
 def _a_wrong_clock_means_no_effect() -> None:
@@ -89,7 +92,9 @@ def _chains_have_no_home() -> None:
 
 def _inquests_forget_wrong_clocks() -> None:
     """An object counts as closed when more servers say so than can lie."""
-    replace(ThresholdQuorums.exceeds_faulty, ThresholdQuorums.exceeds_malevolent, inside=gone._RemovalCheck.judge)
+    replace(
+        ThresholdQuorums.exceeds_faulty, ThresholdQuorums.exceeds_malevolent, inside=removal_check._RemovalCheck.judge
+    )
 
 
 def _first_violation(breaks: Callable[[], None], t: int | None, kind: str, detail: str) -> tuple[str, str] | None:

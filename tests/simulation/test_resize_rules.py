@@ -19,19 +19,19 @@ from qunfs.objects.locks import END, PUBLISH
 from qunfs.objects.resize_methods import PAGE_BYTES, PUT, READ
 from qunfs.objects.state import CLAIM_ROWS
 from qunfs.protocol.client.context import Question
-from qunfs.protocol.client.recall import WAIT_S
-from qunfs.protocol.client.recheck import KeptAnswer
+from qunfs.protocol.client.lease_recall import WAIT_S
+from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model import lease
+from qunfs.protocol.model.change_feed_pages import DEAD, ID_BYTES, OBJECT_BYTES, START, ChangeFeedPage
 from qunfs.protocol.model.errors import LocalError, OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.history import ZERO_HISTORY
-from qunfs.protocol.model.messages import AskNews, NewsReply, Reply, Type
-from qunfs.protocol.model.news import DEAD, ID_BYTES, OBJECT_BYTES, START, News
+from qunfs.protocol.model.messages import ChangeFeedReply, ChangeFeedRequest, Reply, Type
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
-from qunfs.protocol.model.protocols import RESIZING
+from qunfs.protocol.model.protocol_numbers import RESIZING
 from qunfs.protocol.model.quorum import threshold
-from qunfs.protocol.replica.duplicates import KEPT_US
+from qunfs.protocol.replica.duplicate_requests import KEPT_US
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.resize.objects import ObjectMover
@@ -98,12 +98,12 @@ class Way(User):
     def __init__(self, servers: Harness, index: int = COPY) -> None:
         super().__init__(servers, index)
         self.late: Collection[int] = ()
-        self.tale: Callable[[int, News], News | None] = lambda _server, news: news
+        self.tale: Callable[[int, ChangeFeedPage], ChangeFeedPage | None] = lambda _server, news: news
         self.reads: list[int] = []
         self.after_read: Callable[[], None] = lambda: None
 
-    def news(self, server: int, cursor: bytes) -> News:
-        return self.reply(server, AskNews(cursor)).news
+    def news(self, server: int, cursor: bytes) -> ChangeFeedPage:
+        return self.reply(server, ChangeFeedRequest(cursor)).news
 
     def reply(self, server: int, question: Question) -> Reply:
         return parse_reply_untrusted(self.send(server, question.pack(1))[0])[1]
@@ -112,12 +112,12 @@ class Way(User):
         await trio.sleep(1.0 if server in self.late else 0.01)
         if server in self.servers.down:
             return None
-        if not isinstance(question, AskNews):
+        if not isinstance(question, ChangeFeedRequest):
             return self.reply(server, question)
         news = self.tale(server, self.news(server, question.cursor))
-        return news and NewsReply(news)
+        return news and ChangeFeedReply(news)
 
-    async def recheck(self, kept: Sequence[KeptAnswer]) -> tuple[list[KeptAnswer], set[int]]:
+    async def recheck(self, kept: Sequence[CachedAnswer]) -> tuple[list[CachedAnswer], set[int]]:
         answers = self.finish(self.client.submit_recheck(kept, self.servers.now))
         self.reads += [one.obj for one in kept]
         self.after_read()
@@ -189,7 +189,7 @@ def _rows(servers: Harness, obj: int) -> dict[bytes, bytes]:
     return dict(servers.stores[0].open(obj, servers.history(0, obj).head.src).scan())
 
 
-def _without(news: News, obj: int) -> News:
+def _without(news: ChangeFeedPage, obj: int) -> ChangeFeedPage:
     rows = [news.rows[at : at + OBJECT_BYTES] for at in range(0, len(news.rows), OBJECT_BYTES)]
     return news._replace(rows=b"".join(row for row in rows if int.from_bytes(row[:ID_BYTES]) != obj))
 
@@ -231,7 +231,7 @@ def test_a_server_that_may_lack_objects_tells_no_news(scene: Scene) -> None:
     """Its empty list would count towards a quorum."""
     scene.old.start(0).begin()
     scene.old.down = set(range(1, 6))
-    assert [reply for reply in scene.way.send(0, AskNews(START).pack(1)) if reply[0] == Type.NEWS_REPLY] == []
+    assert [reply for reply in scene.way.send(0, ChangeFeedRequest(START).pack(1)) if reply[0] == Type.NEWS_REPLY] == []
     scene.old.start(0)
     assert scene.way.news(0, START).cursor != START
 

@@ -21,7 +21,7 @@ from qunfs.blocks.client import BlockClient
 from qunfs.blocks.encryption import ContentsCipher
 from qunfs.blocks.messages import GET, PUT, QUESTION, CatalogRow, Request, Status, Verb
 from qunfs.blocks.names import name_of
-from qunfs.blocks.request_queue import Job
+from qunfs.blocks.request_queue import BlockJob
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
 from qunfs.nfs.service import MetadataService
@@ -29,11 +29,11 @@ from qunfs.objects import state
 from qunfs.objects.codes import ftype3
 from qunfs.objects.ids import ROOT, is_directory, new_id
 from qunfs.protocol.model.evidence import Finding
-from qunfs.snapshots.catalog import FORMAT, Catalog, Head, Snapshot
+from qunfs.snapshots.catalog import FORMAT, Catalog, Snapshot, SnapshotHeader
 from qunfs.snapshots.scrubbing import scrub_all
 from qunfs.snapshots.table import ID_BYTES, TableBuilder
 from qunfs.snapshots.taking import SnapshotCreator
-from qunfs.upkeep.inventory import Inventory
+from qunfs.upkeep.inventory import BlockInventory
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.scrubbing import ScrubResult
 from qunfs.upkeep.server_group import BlockServerGroup
@@ -102,7 +102,7 @@ class Servers:
         """Provide a client of these servers and of the cluster's replicas."""
         assert self.core is not None
         core: Any = _Renamed(self.core, self.cluster.client(client).index)
-        with Inventory(self.cluster.n) as inventory, trio.fail_after(120):
+        with BlockInventory(self.cluster.n) as inventory, trio.fail_after(120):
             seal = ContentsCipher(self.cluster.contents_key(client))
             survey = ReferenceScan(core, BlockServerGroup(Direct(self, client)), seal, inventory, lambda *_: None)
             yield User(survey, MetadataService(self.core, self.cluster.n, secrets.randbits))
@@ -144,11 +144,11 @@ class Direct(BlockClient):
     def findings(self) -> list[Finding]:
         return []
 
-    async def _run(self, jobs: list[Job]) -> list[Any]:
+    async def _run(self, jobs: list[BlockJob]) -> list[Any]:
         await trio.lowlevel.checkpoint()
         return [await self._do(job) for job in jobs]
 
-    async def _do(self, job: Job) -> Any:
+    async def _do(self, job: BlockJob) -> Any:
         up = [server for server in job.order if server not in self._servers.down]
         if not up:
             raise OSError(errno.EHOSTUNREACH, "it does not answer")
@@ -211,7 +211,9 @@ class Forger:
         return name_of(sealed)
 
     def head(self, top: tuple[int, bytes], **fields: Any) -> bytes:
-        head = Head(FORMAT, "", time.time_ns(), 20 * DAY_S, self.until_ns, False, top[0], top[1].hex(), *[0] * 8)
+        head = SnapshotHeader(
+            FORMAT, "", time.time_ns(), 20 * DAY_S, self.until_ns, False, top[0], top[1].hex(), *[0] * 8
+        )
         return head._replace(**fields).pack()
 
     def build(self, table: Table) -> tuple[int, bytes]:

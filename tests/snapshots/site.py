@@ -14,15 +14,15 @@ from qunfs import cluster
 from qunfs.admin.contents import open_catalog
 from qunfs.bench.system import temporary_replicas
 from qunfs.block_server.supervisor import block_pid
-from qunfs.blocks.draft import Draft, Version
+from qunfs.blocks.draft import ContentsVersion, FileDraft
 from qunfs.blocks.encrypted_store import EncryptedStore
-from qunfs.cluster import changing
+from qunfs.cluster import config_updates
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ftype3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.catalog import choose
-from qunfs.snapshots.tree_diff import Tree
+from qunfs.snapshots.tree_diff import SubtreeCopy
 from tests.support.programs import eventually
 from tests.upkeep.house import House, User
 
@@ -33,7 +33,7 @@ LARGE = bytes(range(256)) * 2500
 async def picture(core, vault: EncryptedStore, n: int) -> dict:
     """Return all that a user sees of a tree, by path.  Files with several names show which those are."""
     found, paths = {}, {}
-    with Tree(core, n, lambda _: None) as tree:
+    with SubtreeCopy(core, n, lambda _: None) as tree:
         await tree.read(ROOT)
         waiting = [("", ROOT)]
         while waiting:
@@ -41,7 +41,7 @@ async def picture(core, vault: EncryptedStore, n: int) -> dict:
             waiting += [(f"{path}/{os.fsdecode(name)}", child) for name, child in tree.entries(obj)]
             a, what, xattrs = tree.item(obj)
             if a.type == ftype3.NF3REG:
-                (draft := Draft(vault)).begin_at(Version(what, a.size))
+                (draft := FileDraft(vault)).begin_at(ContentsVersion(what, a.size))
                 what = await draft.read(0, a.size)
             paths.setdefault(obj, set()).add(path)
             found[path] = (what, a.type, a.mode, a.uid, a.gid, a.rdev, path and a.mtime, xattrs, paths[obj])
@@ -127,7 +127,7 @@ class Site(House):
         self.cluster = cluster.load(self.cluster.directory)
 
     def clear(self) -> None:
-        self.cluster = changing.drop_snapshots(self.cluster.directory, 0)
+        self.cluster = config_updates.drop_snapshots(self.cluster.directory, 0)
         self.wreck()
 
     def lose_disk(self, server: int) -> None:

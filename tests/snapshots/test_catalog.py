@@ -8,20 +8,30 @@ import pytest
 
 from qunfs import cluster
 from qunfs.blocks.messages import CatalogRow
-from qunfs.cluster import changing
+from qunfs.cluster import config_updates
 from qunfs.cluster.history import is_altered
 from qunfs.cluster.snapshots import Snapshots, parse_schedule
 from qunfs.protocol.model.errors import LocalError
 from qunfs.snapshots import schedule
-from qunfs.snapshots.catalog import FORMAT, Head, Listing, Snapshot, believed, choose, parse_head_untrusted
+from qunfs.snapshots.catalog import (
+    FORMAT,
+    CatalogEntry,
+    Snapshot,
+    SnapshotHeader,
+    believed,
+    choose,
+    parse_head_untrusted,
+)
 
 GOOD, FALSE = b"g" * 32, b"f" * 32
-HEAD = Head(FORMAT, "", 1, 60, 99, False, 0, "ab" * 32, 1, *[0] * 7)
+HEAD = SnapshotHeader(FORMAT, "", 1, 60, 99, False, 0, "ab" * 32, 1, *[0] * 7)
 HOUR, DAY = 3600, 86400
 
 
 def snapshot(at_s: float, name: str = "00", **head: object) -> Snapshot:
-    return Snapshot(Listing(int(at_s * 1e9), bytes.fromhex(name.ljust(64, "0")), 1 << 62, (1,)), HEAD._replace(**head))
+    return Snapshot(
+        CatalogEntry(int(at_s * 1e9), bytes.fromhex(name.ljust(64, "0")), 1 << 62, (1,)), HEAD._replace(**head)
+    )
 
 
 @pytest.mark.parametrize(("b", "t"), [(1, 1), (1, 2), (2, 2)])
@@ -84,10 +94,10 @@ def test_the_longest_rule_that_is_due_decides(tmp_path) -> None:
 
 def test_a_schedule_and_a_drop_are_kept_in_the_file(tmp_path) -> None:
     made = cluster.create(tmp_path / "c", b=0, contents="replicated")
-    changing.set_schedule(made.directory, parse_schedule(["1w:1y", "1h:2d"]))
+    config_updates.set_schedule(made.directory, parse_schedule(["1w:1y", "1h:2d"]))
     for since in (99, 77, 88):
-        changing.drop_snapshots(made.directory, since)
-    made = changing.add_client(made.directory, "other")
+        config_updates.drop_snapshots(made.directory, since)
+    made = config_updates.add_client(made.directory, "other")
     assert (made.snapshots.changed(), made.times.text_of("keep_max")) == (
         {"schedule": ["1h:2d", "7d:365d"], "drops": [[4, 77], [5, 88]]},
         "365d",
@@ -95,7 +105,7 @@ def test_a_schedule_and_a_drop_are_kept_in_the_file(tmp_path) -> None:
     assert not is_altered(made)
     assert is_altered(replace(made, snapshots=Snapshots()))
     with pytest.raises(LocalError, match="at least that"):
-        changing.set_schedule(made.directory, None, DAY)
+        config_updates.set_schedule(made.directory, None, DAY)
 
 
 @pytest.mark.parametrize(("rule", "why"), [("1h", "not a rule"), ("2d:1h", "without a snapshot"), ("1m:1d", "limit")])

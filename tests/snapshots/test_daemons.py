@@ -8,7 +8,7 @@ import trio
 
 from qunfs import cluster
 from qunfs.admin.servers import stop_upkeep
-from qunfs.cluster import changing
+from qunfs.cluster import config_updates
 from qunfs.cluster.snapshots import parse_schedule
 from qunfs.daemons import upkeep_run
 from qunfs.health.collect import collect
@@ -115,7 +115,7 @@ def test_upkeep_takes_no_snapshot_of_a_lost_namespace(tmp_path):
         stop_upkeep(made)
         (line,) = problems(made)
         assert line.startswith("the replicas have lost their data")
-        made = changing.set_schedule(made.directory, parse_schedule(["1d:20d"]))
+        made = config_updates.set_schedule(made.directory, parse_schedule(["1d:20d"]))
         assert "have lost their data" in upkeep_run.look(made, "client-1", "snapshot").trouble
         assert site.listed() == [empty, good]
         site.text("snapshot restore", "latest", "/")

@@ -22,7 +22,7 @@ from qunfs.snapshots import table
 from qunfs.snapshots.catalog import Catalog, choose
 from qunfs.snapshots.restoring import PinCheck, Restore
 from qunfs.snapshots.table import ID_BYTES, SnapshotReader
-from qunfs.snapshots.tree_diff import Tree, follow
+from qunfs.snapshots.tree_diff import SubtreeCopy, follow
 from tests.snapshots.intruder import Forger, Table, attributes, directory, some_id
 from tests.upkeep.house import House, User
 
@@ -101,7 +101,7 @@ def test_odd_rows_are_restored_or_refused(shared: House) -> None:
         snapshot = choose(await catalog.snapshots(), name)
         frozen, pinned = catalog.open(snapshot), PinCheck(catalog, snapshot, 3600)
         for path in ([b"%d" % number] for number in range(1 + len(ODD))):
-            with Tree(frozen, n, print) as old, Tree(core, n, print) as live:
+            with SubtreeCopy(frozen, n, print) as old, SubtreeCopy(core, n, print) as live:
                 restore = Restore(user.survey, old, live, user.service, pinned, snapshot.listing.name, False, print)
                 try:
                     await restore.run(path, await follow(frozen, path), None)

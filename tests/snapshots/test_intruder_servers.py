@@ -13,7 +13,7 @@ from qunfs.bench.system import temporary_replicas
 from qunfs.block_server import pins
 from qunfs.block_server.log import footprint
 from qunfs.blocks import messages, placing
-from qunfs.blocks.draft import Version
+from qunfs.blocks.draft import ContentsVersion
 from qunfs.blocks.messages import GET, CatalogRow, Request, Status, Verb
 from qunfs.blocks.names import name_of
 from qunfs.cluster import Cluster
@@ -27,7 +27,7 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots import retention, schedule, scrubbing
 from qunfs.snapshots.catalog import Snapshot
-from qunfs.snapshots.tree_diff import Tree, follow
+from qunfs.snapshots.tree_diff import SubtreeCopy, follow
 from qunfs.upkeep import reference_scan
 from tests.snapshots.intruder import (
     ACCOMPLICE,
@@ -83,7 +83,7 @@ async def is_readable(servers: Servers, snapshot: Snapshot) -> bool:
     if snapshot.id not in await servers.ids():
         return False
     frozen = servers.catalog().open(snapshot)
-    with Tree(frozen, servers.cluster.n, lambda _: None) as tree:
+    with SubtreeCopy(frozen, servers.cluster.n, lambda _: None) as tree:
         await tree.read(ROOT)
         item = tree.item((await follow(frozen, [b"thesis"]))[-1])
     assert item is not None
@@ -425,7 +425,7 @@ async def test_odd_files_of_a_user_do_not_stop_a_snapshot(servers: Servers) -> N
     roots = [bytes([depth]) + top for top in tops for depth in (0, 1, 6, 0x80, 0x86)]
     async with servers.user(INTRUDER) as user:
         for root in roots:
-            await user.commit(root.hex().encode(), Version(root, FILE_BYTES_MAX))
+            await user.commit(root.hex().encode(), ContentsVersion(root, FILE_BYTES_MAX))
         for name in (ASIDE, b"\xff" * 255):
             await user.service.setxattr(SUPERUSER, await user.create(name), b"user." + b"x" * 250, bytes(60_000))
     good = await servers.take()
@@ -446,5 +446,5 @@ async def test_client_within_its_quota_does_not_stop_the_taker(servers: Servers,
                     sealed = user.survey.seal.seal(b"%d %d" % (server, number))
                     for place in range(server, server + copies):
                         await user.blocks.put_to(place % servers.cluster.n, {name_of(sealed): sealed})
-                    await user.commit(b"%d %d" % (server, number), Version(b"\0" + name_of(sealed), 9))
+                    await user.commit(b"%d %d" % (server, number), ContentsVersion(b"\0" + name_of(sealed), 9))
     await servers.take()

@@ -8,7 +8,7 @@ import pytest
 
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks.client import BlockClient
-from qunfs.cluster import changing
+from qunfs.cluster import config_updates
 from qunfs.snapshots.taking import SnapshotCreator
 from tests.snapshots.site import Site, destroy, remove_all, running
 from tests.support.programs import stopped
@@ -149,7 +149,7 @@ def test_a_taker_that_is_killed_at_any_step_leaves_nothing_listed_that_is_not_pi
         for name in site.listed():
             listed_while_killed += 1
             assert (site.do(unpinned), site.then(name)) == (set(), before)
-        site.cluster = changing.drop_snapshots(site.cluster.directory, 0)
+        site.cluster = config_updates.drop_snapshots(site.cluster.directory, 0)
     assert listed_while_killed
 
 

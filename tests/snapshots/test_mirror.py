@@ -15,8 +15,8 @@ from qunfs.driver.client import open_client
 from qunfs.dump.copy import ASIDE
 from qunfs.dump.taking import Dump
 from qunfs.mirror.cache import cached_mirror, mirror_path
+from qunfs.mirror.incremental_copy import Copier
 from qunfs.mirror.namespace import Mirror
-from qunfs.mirror.passes import Copier
 from qunfs.nfs.types import sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT

@@ -17,7 +17,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.rows import RowSorter
 from qunfs.snapshots.table import MalformedSnapshot, SnapshotReader, TableBuilder
-from qunfs.snapshots.tree_diff import Tree
+from qunfs.snapshots.tree_diff import SubtreeCopy
 from tests.dump.conftest import bench, grow, load, new_core, quiet, tree_of
 from tests.fsck.conftest import N
 from tests.nfs.conftest import ALICE, ROOT_USER
@@ -40,7 +40,7 @@ class Shelf(dict):
 
 
 async def freeze(core, shelf: Shelf) -> SnapshotReader:
-    with Tree(core, N, quiet) as tree, closing(RowSorter()) as rows:
+    with SubtreeCopy(core, N, quiet) as tree, closing(RowSorter()) as rows:
         await tree.read(ROOT)
         await LineGenerator(tree, rows.put, quiet, True).give()
         builder = TableBuilder(shelf.add)
@@ -52,7 +52,7 @@ async def freeze(core, shelf: Shelf) -> SnapshotReader:
 async def test_a_table_has_all_of_a_tree_and_refuses_changes(bench) -> None:
     ids = await grow(bench)
     frozen, file = await freeze(bench.core, Shelf()), io.BytesIO()
-    with Tree(frozen, N, quiet) as tree:
+    with SubtreeCopy(frozen, N, quiet) as tree:
         await tree.read(ROOT)
         written = await write_copy(tree, file, quiet, True, None)
     await load(other := new_core(), file.getvalue())

@@ -11,9 +11,9 @@ from qunfs.protocol.model.history import ZERO_TIMESTAMP, ReplicaHistory, method
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import TOMBSTONE
 from qunfs.protocol.model.operation import FINAL_KEY
-from qunfs.protocol.store import holdings
-from qunfs.protocol.store.forgetting import BYTES_PER_KEPT
+from qunfs.protocol.store import object_cache
 from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.version_pruning import BYTES_PER_KEPT
 from qunfs.protocol.store.version_tree import Version
 from qunfs.protocol.store.versions import VersionStore
 from tests.support.records import barrier_at, timestamp
@@ -313,7 +313,7 @@ def test_what_leaves_the_cache_is_freed_without_a_search_for_garbage() -> None:
 
 @pytest.mark.pure
 def test_reading_many_objects_at_rest_fills_the_cache_no_further_than_its_bound(monkeypatch) -> None:
-    monkeypatch.setattr(holdings, "CACHED_OBJECTS", 10)
+    monkeypatch.setattr(object_cache, "CACHED_OBJECTS", 10)
     store = VersionStore(MemoryRows(), {})
     heads = {obj: change(store, obj, {b"a": b"%d" % obj}) for obj in range(1, 50)}
     store.rest(heads)

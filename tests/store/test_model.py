@@ -30,7 +30,7 @@ from qunfs.protocol.model.history import (
 )
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.model.operation import FINAL_KEY
-from qunfs.protocol.store import forgetting
+from qunfs.protocol.store import version_pruning
 from qunfs.protocol.store.versions import VersionStore
 from tests.support.records import barrier_at, timestamp
 
@@ -265,7 +265,7 @@ class StoreMachine(RuleBasedStateMachine):
 )
 def test_the_store_agrees_with_plain_copies(kind, walks, medium_of, monkeypatch):
     weighs = kind == "weighed"
-    monkeypatch.setattr(forgetting, "BYTES_PER_KEPT", 8_000 if weighs else 1 << 30)
+    monkeypatch.setattr(version_pruning, "BYTES_PER_KEPT", 8_000 if weighs else 1 << 30)
     machine = type(
         "Machine",
         (StoreMachine,),

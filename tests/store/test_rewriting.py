@@ -13,7 +13,7 @@ import pytest
 
 from qunfs.protocol.model.errors import StorageError
 from qunfs.server import database_rewrite
-from qunfs.server.database_rewrite import FOLDER, Rewrite, RewriteAborted
+from qunfs.server.database_rewrite import FOLDER, DatabaseRewrite, RewriteAborted
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows
 from qunfs.server.store import open_store
@@ -38,7 +38,7 @@ def thinned(directory: Path, durability: str, count: int = 20_000, kept: int = 1
     return rows, {key: value for key, value in every.items() if not int(key) % kept}
 
 
-def finish(rewrite: Rewrite) -> None:
+def finish(rewrite: DatabaseRewrite) -> None:
     while not rewrite.step():
         pass
 
@@ -47,7 +47,7 @@ def finish(rewrite: Rewrite) -> None:
 def test_room_goes_back_to_the_disk(tmp_path, durability):
     rows, left = thinned(tmp_path, durability)
     before = on_disk(tmp_path)
-    finish(Rewrite(rows))
+    finish(DatabaseRewrite(rows))
     payload = sum(len(key) + len(value) for key, value in left.items())
     assert rows.table.live_bytes() < 1.2 * payload
     assert rows.table.allocated_bytes() == on_disk(tmp_path) < 2 * payload + RESERVE_BYTES < before / 2
@@ -64,7 +64,7 @@ def test_it_ends_with_all_changes_however_many_come_between_the_slices(tmp_path,
     chance = random.Random(seed)
     rows, model = thinned(tmp_path, durability, 400, 2)
     for _ in range(2):
-        rewrite, slices = Rewrite(rows, slice_rows=48), 0
+        rewrite, slices = DatabaseRewrite(rows, slice_rows=48), 0
         while not rewrite.step():
             slices += 1
             values = (None, b"", chance.randbytes(10), chance.randbytes(9000))
@@ -88,7 +88,7 @@ def test_a_reader_of_the_old_file_does_not_mislead_the_next_start(tmp_path, tran
     command = [sys.executable, "-c", program, tmp_path]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as reader:
         reader.stdout.readline()
-        finish(Rewrite(rows))
+        finish(DatabaseRewrite(rows))
         for number in range(transactions):
             rows.apply([(b"new", b"%d" % number)])
         rows.close()
@@ -106,7 +106,7 @@ def commit_while_rewriting(directory: Path, durability: str, report=lambda _: No
         report(number)
 
     store.checkpoint()
-    rewrite = Rewrite(rows, slice_rows=160)
+    rewrite = DatabaseRewrite(rows, slice_rows=160)
     commit()
     rewrite._slice_rows = 8
     rewrite.step()
@@ -151,7 +151,7 @@ def test_leftovers_that_cannot_be_removed_are_not_built_on(tmp_path):
     old.close()
     (tmp_path / "data" / FOLDER).symlink_to(tmp_path / "elsewhere")
     with pytest.raises(RewriteAborted, match="is in the way"):
-        finish(Rewrite(rows))
+        finish(DatabaseRewrite(rows))
     assert dict(rows.scan(b"")) == left
     rows.close()
 
@@ -161,7 +161,7 @@ def test_who_could_read_the_old_file_can_read_the_new_one(tmp_path):
     modes = {"data.mdb": 0o640, "lock.mdb": 0o660}
     for name, mode in modes.items():
         (tmp_path / name).chmod(mode)
-    finish(Rewrite(rows))
+    finish(DatabaseRewrite(rows))
     assert {name: (tmp_path / name).stat().st_mode & 0o777 for name in modes} == modes
     rows.close()
 
@@ -176,7 +176,7 @@ def test_a_start_removes_leftovers(tmp_path):
 @either_durability
 def test_the_new_file_is_on_the_disk_before_its_name_and_the_name_before_the_end(tmp_path, monkeypatch, durability):
     rows, _ = thinned(tmp_path, durability, 100)
-    rewrite, steps = Rewrite(rows), []
+    rewrite, steps = DatabaseRewrite(rows), []
     for owner, name in (
         (LmdbRows, "_commit"),
         (LmdbRows, "sync"),
@@ -198,7 +198,7 @@ def test_a_rename_that_fails_leaves_the_old_file_in_use(tmp_path, monkeypatch):
     rows, left = thinned(tmp_path, "sync", 100)
     monkeypatch.setattr(Path, "replace", broken)
     with pytest.raises(RewriteAborted, match="Input/output error"):
-        finish(Rewrite(rows))
+        finish(DatabaseRewrite(rows))
     rows.apply([(b"new", b"row")])
     assert dict(rows.scan(b"")) == left | {b"new": b"row"}
     assert not (tmp_path / FOLDER).exists()
@@ -209,7 +209,7 @@ def test_nothing_is_acknowledged_once_the_name_may_not_last(tmp_path, monkeypatc
     rows, left = thinned(tmp_path, "sync", 100)
     monkeypatch.setattr(database_rewrite, "sync_directory", broken)
     with pytest.raises(StorageError):
-        finish(Rewrite(rows))
+        finish(DatabaseRewrite(rows))
     with pytest.raises(StorageError):
         rows.append(b"record", 1)
     rows.close()
@@ -224,7 +224,7 @@ def test_another_database_in_the_place_of_a_moved_one_is_left_alone(tmp_path):
     DiskRows(tmp_path / "data", "sync").close()
     other = (tmp_path / "data" / "data.mdb").stat()
     with pytest.raises(RewriteAborted, match="was moved"):
-        Rewrite(rows)
+        DatabaseRewrite(rows)
     assert os.path.samestat(other, (tmp_path / "data" / "data.mdb").stat())
     rows.close()
 
@@ -239,7 +239,7 @@ def test_a_disk_that_fills_before_any_step_loses_nothing(tmp_path, durability, u
             try:
                 if not point:
                     use_up(small)
-                rewrite = Rewrite(rows, slice_rows=100)
+                rewrite = DatabaseRewrite(rows, slice_rows=100)
                 for step in itertools.count(1):
                     if step == point:
                         use_up(small)
@@ -263,7 +263,7 @@ def test_a_quota_that_the_disk_does_not_tell_of_loses_nothing(tmp_path, monkeypa
     monkeypatch.setattr(shutil, "disk_usage", lambda _: plenty)
     with disk(tmp_path / "disk", "size=64m") as small:
         rows, left = thinned(small / "data", durability, kept=1)
-        rewrite = Rewrite(rows)
+        rewrite = DatabaseRewrite(rows)
         fill(small / "filler")
         with pytest.raises(RewriteAborted, match="free space"):
             finish(rewrite)
@@ -276,7 +276,7 @@ def test_a_quota_that_the_disk_does_not_tell_of_loses_nothing(tmp_path, monkeypa
 def test_what_waits_in_the_log_has_blocks_in_the_new_file(tmp_path, durability):
     with disk(tmp_path / "disk", "size=128m") as small:
         rows = DiskRows(small / "data", durability)
-        rewrite = Rewrite(rows)
+        rewrite = DatabaseRewrite(rows)
         waiting = [(b"%d" % number, bytes(90_000)) for number in range(120)]
         for number in range(len(waiting)):
             assert rows.append(bytes(30_000), 4 * number)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from qunfs.net.tls import Peer
-from qunfs.server.fair_scheduler import ALONE_AFTER_S, FINISH_S, LONG_TURN_S, STORE_S_PER_BYTE, TURN_S, Turns
+from qunfs.server.fair_scheduler import ALONE_AFTER_S, FINISH_S, LONG_TURN_S, STORE_S_PER_BYTE, TURN_S, FairScheduler
 
 pytestmark = pytest.mark.pure  # connections are played
 
@@ -38,7 +38,7 @@ class Machine:
 
     def __init__(self, frames_per_wakeup: int = 100) -> None:
         self.now = 1000.0
-        self.turns = Turns(self, lambda: self.now, lambda: self.now)  # type: ignore[arg-type]
+        self.turns = FairScheduler(self, lambda: self.now, lambda: self.now)  # type: ignore[arg-type]
         self.wires: list[Wire] = []
         self.per_wakeup = frames_per_wakeup
         self.served: list[tuple[Wire, bytes]] = []

@@ -10,7 +10,7 @@ from typing import Any
 
 from qunfs import cluster
 from qunfs.cluster import Cluster
-from qunfs.cluster.changing import add_client
+from qunfs.cluster.config_updates import add_client
 from qunfs.host import mounts, processes
 from tests.support.programs import done
 

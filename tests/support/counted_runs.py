@@ -38,14 +38,14 @@ class _Member(clients._ClientProcess):
         super().__init__(__spec__.name, task, log, variables)
 
 
-class _Clients(clients.Clients):
+class _Clients(clients.ClientProcessGroup):
     """Clients that start only after the benchmark has read the servers' counters, so that it cannot miss the run."""
 
     def begin(self, warm_up_s: float, seconds: float) -> Schedule:
         self._timing = warm_up_s, seconds
         return Schedule(0.0, 0.0, 0.0)
 
-    def reports(self, *arguments: float) -> list[closed_loop.Report]:
+    def reports(self, *arguments: float) -> list[closed_loop.ClientRunReport]:
         schedule = super().begin(*self._timing)
         self.follow(schedule.until, schedule.begin)
         return super().reports(*arguments)
@@ -53,5 +53,5 @@ class _Clients(clients.Clients):
 
 if __name__ == "__main__":
     count_operations()
-    clients._ClientProcess, clients.Clients = _Member, _Clients
+    clients._ClientProcess, clients.ClientProcessGroup = _Member, _Clients
     runpy.run_module(os.environ.get(_CLIENT_MODULE, "qunfs.cli.main"), run_name="__main__")

@@ -23,7 +23,7 @@ from qunfs.protocol.model.operation import (
     Registry,
     parse_operation_untrusted,
 )
-from qunfs.protocol.model.protocols import version_in
+from qunfs.protocol.model.protocol_numbers import version_in
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
 

@@ -16,7 +16,7 @@ from qunfs.admin.contents import surveying
 from qunfs.adversary.lying_blocks import lying
 from qunfs.block_server.supervisor import require_running
 from qunfs.blocks.client import BlockClient
-from qunfs.blocks.draft import Draft, Version
+from qunfs.blocks.draft import ContentsVersion, FileDraft
 from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.cli.program import program
@@ -51,25 +51,25 @@ class User:
     async def attributes(self, name: bytes) -> fattr3:
         return (await self.service.lookup(SUPERUSER, ROOT, name)).obj_attributes
 
-    async def store(self, data: bytes) -> Version:
-        draft = Draft(self.vault)
+    async def store(self, data: bytes) -> ContentsVersion:
+        draft = FileDraft(self.vault)
         draft.write(0, data)
         return await draft.store()
 
-    async def commit(self, name: bytes, version: Version) -> None:
+    async def commit(self, name: bytes, version: ContentsVersion) -> None:
         new = sattr3(size=version.size)
         done = await self.service.commit(SUPERUSER, await self.create(name), new, None, version.root, time_ns())
         assert done.status is nfsstat3.NFS3_OK
 
-    async def write(self, name: bytes, data: bytes) -> Version:
+    async def write(self, name: bytes, data: bytes) -> ContentsVersion:
         version = await self.store(data)
         await self.commit(name, version)
         return version
 
     async def read(self, name: bytes, offset: int = 0) -> bytes:
         _, attributes, root = await self.service.contents(SUPERUSER, (await self.attributes(name)).fileid)
-        draft = Draft(self.vault)
-        draft.begin_at(Version(root, attributes.size))
+        draft = FileDraft(self.vault)
+        draft.begin_at(ContentsVersion(root, attributes.size))
         return await draft.read(offset, attributes.size)
 
     async def empty_server(self, server: int) -> int:

@@ -5,8 +5,8 @@ import trio
 
 from qunfs.bench.system import temporary_replicas
 from qunfs.blocks.client import BlockClient, Listed
-from qunfs.blocks.draft import Version
-from qunfs.blocks.encrypted_store import Batch
+from qunfs.blocks.draft import ContentsVersion
+from qunfs.blocks.encrypted_store import BlockBatch
 from qunfs.cli.contents import SAFE_GRACE_S
 from qunfs.driver.client import QuClient
 from qunfs.objects.contents import FRESH_NS
@@ -43,7 +43,7 @@ def test_a_root_that_comes_late_gets_a_whole_new_grace(house: House) -> None:
     house.do(deleted)
     house.do(User.commit, b"late", version)
     assert house.do(deleted) == 0
-    house.do(User.commit, b"late", Version())
+    house.do(User.commit, b"late", ContentsVersion())
     assert house.do(deleted) == 0
     assert house.do(deleted) >= 4 * 3
 
@@ -117,14 +117,14 @@ def test_a_slow_survey_does_not_count_as_grace(house: House, monkeypatch: pytest
 def test_a_malevolent_clients_files_neither_stop_it_nor_hurt_others(house: House) -> None:
     async def mischief(user: User) -> None:
         honest = (await user.write(b"honest", DATA)).root[1:]
-        batch = Batch(user.vault)
+        batch = BlockBatch(user.vault)
         alike = batch.add(b"leaf")
         for _ in range(6):
             alike = batch.add(alike * 256)
         await batch.store()
         roots = {b"alike": b"\6" + alike, b"flat": b"\0" + honest, b"deep": b"\2" + honest, b"gone\x1b": b"\3" * 33}
         for name, root in roots.items():
-            await user.commit(name, Version(root, 1))
+            await user.commit(name, ContentsVersion(root, 1))
         await user.store(b"garbage")
 
     house.do(mischief)

@@ -8,7 +8,7 @@ from qunfs.dump.lines import InvalidLine, pack_line, parse_line
 from qunfs.nfs.calls import fattr3_of
 from qunfs.nfs.types import nfsstat3
 from qunfs.nfsd.structures import pack_fattr
-from qunfs.upkeep import presence
+from qunfs.upkeep import mount_heartbeats
 from tests.upkeep.house import House
 
 LINE = (
@@ -54,7 +54,7 @@ def test_notices(shared: House, monkeypatch: pytest.MonkeyPatch) -> None:
                 await registers.write(name, registers.signatures.sign(b"notice 1\0" + name + b"\0" + text) + text)
 
     trio.run(write)
-    monkeypatch.setattr(presence, "AGE_MAX_S", float("inf"))
+    monkeypatch.setattr(mount_heartbeats, "AGE_MAX_S", float("inf"))
     text = shared.text("status")
     assert "7 blocks, 1 with too few copies" in text
     assert "/m on old (client-1), qunfs 0.1" in text

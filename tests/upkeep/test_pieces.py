@@ -6,16 +6,16 @@ from pathlib import Path
 from qunfs import cluster
 from qunfs.bench.system import temporary_replicas
 from qunfs.blocks import tree
-from qunfs.blocks.draft import Draft, Version
+from qunfs.blocks.draft import ContentsVersion, FileDraft
 from qunfs.blocks.names import BLOCK_BYTES
 from tests.upkeep.house import House, User, said_here, total
 
 
-async def write_in_pieces(user: User) -> tuple[dict[bytes, bytes], Version]:
+async def write_in_pieces(user: User) -> tuple[dict[bytes, bytes], ContentsVersion]:
     """A file with a stack over its only block, and one with stacks over its tree and over both blocks."""
     chance, files = random.Random(0), {}
     for name, size, pages in ((b"flat", 100_000, 3), (b"deep", 2 * BLOCK_BYTES, 37)):
-        draft, model = Draft(user.vault), bytearray(chance.randbytes(size))
+        draft, model = FileDraft(user.vault), bytearray(chance.randbytes(size))
         draft.begin_at(await user.store(bytes(model)))
         for number in range(pages):
             at = number % 2 * size // 2 + number * 5000

@@ -8,7 +8,7 @@ import trio
 from qunfs.daemons.client_process import keep_record
 from qunfs.driver.registers import open_registers
 from qunfs.host.mounts import MountRecord
-from qunfs.upkeep import notices, presence
+from qunfs.upkeep import mount_heartbeats, notices
 from tests.upkeep.house import House, User
 
 RECORD = MountRecord(1, "/m", "client-2", "", "", 5.0)
@@ -24,25 +24,25 @@ def test_mounts_of_one_client_that_start_together_are_all_listed(
             for point in points:
                 own = partial(replace, RECORD, mountpoint=point)
                 nursery.start_soon(keep_record, shared.cluster, user.survey.core, own, user.blocks)
-            while len({one["mountpoint"] for one in await presence.mounts_of(registers, "client-2")}) < 3:  # noqa: ASYNC110
+            while len({one["mountpoint"] for one in await mount_heartbeats.mounts_of(registers, "client-2")}) < 3:  # noqa: ASYNC110
                 await trio.sleep(0.1)
             nursery.cancel_scope.cancel()
 
     def listed() -> list[str]:
         return [one["mountpoint"] for one in shared.json("status")["other_mounts"] if one["client"] == "client-2"]
 
-    monkeypatch.setattr(presence, "LOOK_S", 0.2)
-    monkeypatch.setattr(presence, "RENEW_S", 1.0)
+    monkeypatch.setattr(mount_heartbeats, "LOOK_S", 0.2)
+    monkeypatch.setattr(mount_heartbeats, "RENEW_S", 1.0)
     shared.do(run)
     assert listed() == [], "this machine knows better of its own"
-    monkeypatch.setattr(presence.socket, "gethostname", lambda: "another")
+    monkeypatch.setattr(mount_heartbeats.socket, "gethostname", lambda: "another")
     assert listed() == points
-    monkeypatch.setattr(presence, "AGE_MAX_S", 0.0)
+    monkeypatch.setattr(mount_heartbeats, "AGE_MAX_S", 0.0)
     assert listed() == []
 
 
 def test_hostile_records_do_no_harm(shared: House) -> None:
-    good = {**presence.fields_of(shared.cluster, RECORD), "host": "far"}
+    good = {**mount_heartbeats.fields_of(shared.cluster, RECORD), "host": "far"}
     slander = {"server": 1, "evidence": "x", "proof": True, "count": 1, "first": 1, "last": 2, "text": "[/b]\x1b[2J"}
     suspects = [slander, {**slander, "server": 99}, {**slander, "last": 1 << 62}, 7]
     changes = [{"pid": "1"}, {"at": int(time.time()) + 9999}, {"since": 10**400}, {"client": "nobody"}]

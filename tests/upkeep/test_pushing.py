@@ -68,7 +68,7 @@ def test_files_move_as_a_mount_would_show_them(house: House, tmp_path: Path) -> 
     house.do(after)
 
 
-@pytest.mark.parametrize("step", [(pushing.Draft, "store"), (MetadataService, "push"), (ContentStore, "detach")])
+@pytest.mark.parametrize("step", [(pushing.FileDraft, "store"), (MetadataService, "push"), (ContentStore, "detach")])
 def test_a_push_that_is_broken_off_can_be_repeated(
     house: House, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: tuple[type, str]
 ) -> None:

@@ -8,7 +8,7 @@ import pytest
 from qunfs import cluster
 from qunfs.cluster.times import parse_times
 from qunfs.health.problems import verdict
-from qunfs.health.view import RegisterRecords
+from qunfs.health.view import PublishedRecords
 from qunfs.protocol.model.errors import LocalError
 from qunfs.upkeep.schedule import JobRecord, jobs_on
 from tests.health import views
@@ -34,7 +34,7 @@ def test_a_failing_job_is_tried_ever_more_rarely_but_once_a_period() -> None:
 def test_silence_is_a_fault_after_three_periods_unless_the_cluster_has_just_started(tmp_path: Path) -> None:
     def complaints(made, upkeep, up_s=DAY):
         return verdict(
-            views.view_of(made, {0: {"uptime_s": up_s}}, records=RegisterRecords(True, upkeep=upkeep))
+            views.view_of(made, {0: {"uptime_s": up_s}}, records=PublishedRecords(True, upkeep=upkeep))
         ).problems
 
     made, now = cluster.create(tmp_path / "c", b=0, contents="replicated"), views.NOW

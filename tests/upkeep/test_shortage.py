@@ -8,7 +8,7 @@ import pytest
 
 from qunfs import cluster
 from qunfs.blocks.messages import Usage
-from qunfs.cluster.changing import set_quota
+from qunfs.cluster.config_updates import set_quota
 from qunfs.cluster.times import SAFE_GRACE_S, parse_times
 from qunfs.daemons import upkeep_process, upkeep_run
 from qunfs.objects.contents import FRESH_NS
@@ -44,7 +44,7 @@ def test_full_disks_cut_only_the_default_grace_and_no_further_than_is_safe(grace
 
 @pytest.mark.parametrize("has_quota", [False, True])
 def test_upkeep_looks_every_minute_once_there_is_a_quota(made, monkeypatch, has_quota):
-    job, slept = upkeep_process._Job(made, "client-1", "gc"), []
+    job, slept = upkeep_process._ScheduledJob(made, "client-1", "gc"), []
     if has_quota:
         set_quota(made.directory, "client-1", GIB)
     monkeypatch.setattr(time, "sleep", slept.append)

@@ -20,7 +20,7 @@ from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.name_cache import NameCache
-from qunfs.vfs.replication import Replication
+from qunfs.vfs.replication import RunningBlockAccess
 from tests.contents.conftest import ALICE, SEAL, SUPERUSER
 
 LOCAL, REPLICATED = "file_io:FileIO", "replicated_io:ReplicatedIO"
@@ -50,7 +50,7 @@ def files(one, store):
 @pytest.fixture
 def make(one, store, files, blocks, nursery):
     def make(kind):
-        replication = Replication(EncryptedStore(blocks, SEAL), lambda: None, nursery)
+        replication = RunningBlockAccess(EncryptedStore(blocks, SEAL), lambda: None, nursery)
         return kind(one.service, store, files, lambda _: None, *[replication] * issubclass(kind, old(REPLICATED)))
 
     return make

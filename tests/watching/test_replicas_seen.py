@@ -15,7 +15,7 @@ from qunfs.admin import empty_start, inspect
 from qunfs.bench.system import temporary_replicas
 from qunfs.cli import text_layout
 from qunfs.cli.inspect_view import describe, lines
-from qunfs.cluster import Cluster, changing
+from qunfs.cluster import Cluster, config_updates
 from qunfs.driver import base
 from qunfs.driver.client import QuClient
 from qunfs.health.replicas import ClusterStatus, progress
@@ -131,8 +131,8 @@ def test_each_reason_for_silence_is_named(six: Cluster, patient: None) -> None:
     code, text = here("status", six.directory, "--check", "--timeout", 60)
     assert (code, text) == (1, "DEGRADED: reads and writes work; 1 problem\nreplica 0: refused\n")
 
-    changing.rotate_server(six.directory, 2)  # it runs on with its old keys
-    six = changing.add_client(six.directory, "new")  # of which replica 3 does not hear
+    config_updates.rotate_server(six.directory, 2)  # it runs on with its old keys
+    six = config_updates.add_client(six.directory, "new")  # of which replica 3 does not hear
     processes.stop(six, [5])
     processes.start(six, 5, ASYNC)
     restart(six, 0)
@@ -152,7 +152,7 @@ def test_each_reason_for_silence_is_named(six: Cluster, patient: None) -> None:
 
 def test_what_cannot_be_checked_is_neither_healthy_nor_degraded(tmp_path: Path) -> None:
     made = cluster.create(tmp_path / "c", b=0)
-    changing.add_client(made.directory, "reader", rights="ro")
+    config_updates.add_client(made.directory, "reader", rights="ro")
     (made.client_directory("client-1") / "key.pem").unlink()
     for client, why in [("reader", "may only read"), ("client-1", "key.pem"), ("nobody", "no client")]:
         code, text = here("status", made.directory, "--check", "--client", client)

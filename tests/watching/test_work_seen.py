@@ -21,7 +21,7 @@ from qunfs import cluster
 from qunfs.adversary.lying_blocks import lying
 from qunfs.bench.system import System, mount, temporary_directory, temporary_replicas
 from qunfs.block_server.supervisor import block_pid, require_running
-from qunfs.cluster import changing, keys
+from qunfs.cluster import config_updates, keys
 from qunfs.cluster.file import text_of
 from qunfs.host import processes
 from qunfs.metrics.address import parse
@@ -37,7 +37,7 @@ pytestmark = needs_fuse
 def system() -> Iterator[System]:
     with temporary_directory() as top:
         cluster.create(top / "c", b=1, contents="replicated")
-        made = changing.add_client(top / "c", "guest", squash="root")
+        made = config_updates.add_client(top / "c", "guest", squash="root")
         assert here("up", made.directory, *ASYNC, "--metrics", 0)[0] == 0
         running = System(top, made, top / "m", top, "async")
         running.mountpoint.mkdir()

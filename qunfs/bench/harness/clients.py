@@ -13,7 +13,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs.bench.harness.closed_loop import STUCK_S, Report, Schedule
+from qunfs.bench.harness.closed_loop import STUCK_S, ClientRunReport, Schedule
 from qunfs.bench.harness.latencies import unpacked
 from qunfs.host.processes import tail_of
 from qunfs.protocol.model.errors import LocalError
@@ -45,7 +45,7 @@ class _ClientProcess:
         self._unread = b""
         self.done = 0
         self.is_ready = False
-        self.report: Report | None = None
+        self.report: ClientRunReport | None = None
         self.result: Any = None
         self.last_step = ""
         self.tell(task)
@@ -73,10 +73,10 @@ class _ClientProcess:
             self.last_step = message.get("step", self.last_step)
             self.result = message.get("result", self.result)
             if "report" in message:
-                self.report = Report(**message["report"])
+                self.report = ClientRunReport(**message["report"])
 
 
-class Clients:
+class ClientProcessGroup:
     """A group of running client processes that are controlled together."""
 
     def __init__(self, members: Sequence[_ClientProcess]) -> None:
@@ -87,9 +87,9 @@ class Clients:
         """PIDs of the client processes."""
         return [member.process.pid for member in self._members]
 
-    def first(self, count: int) -> "Clients":
+    def first(self, count: int) -> "ClientProcessGroup":
         """Return a group of only the first ``count`` processes, so that the others stay idle."""
-        return Clients(self._members[:count])
+        return ClientProcessGroup(self._members[:count])
 
     def begin(self, warm_up_s: float, seconds: float) -> Schedule:
         """Schedule a run that starts in ``LEAD_S`` seconds, send the schedule to all processes, and return it."""
@@ -107,7 +107,7 @@ class Clients:
             if on_progress is not None:
                 on_progress(sum(member.done for member in self._members), time.monotonic() - began)
 
-    def reports(self, seconds_max: float = STUCK_S + 10.0) -> list[Report]:
+    def reports(self, seconds_max: float = STUCK_S + 10.0) -> list[ClientRunReport]:
         """Wait until every process has reported on its run, and return the reports."""
         self._wait(lambda member: member.report is not None, seconds_max, "have not finished")
         return [member.report for member in self._members if member.report is not None]
@@ -163,7 +163,7 @@ def client_processes(
     environment: Mapping[str, str] | None = None,
     *,
     wait: bool = True,
-) -> Iterator[Clients]:
+) -> Iterator[ClientProcessGroup]:
     """Run one ``python -m MODULE DIRECTORY`` process per task for the duration of the ``with`` block.
 
     The processes log to ``directory``.  It is also on their command lines, so that cleanup can find them after an
@@ -173,7 +173,7 @@ def client_processes(
     try:
         for number, task in enumerate(tasks):
             members.append(_ClientProcess(module, task, directory / f"client-{number}.log", environment or {}))
-        clients = Clients(members)
+        clients = ClientProcessGroup(members)
         if wait:
             clients.wait_ready()
         yield clients
@@ -218,7 +218,7 @@ def _stop(members: Sequence[_ClientProcess]) -> None:
 class MergedReports:
     """The merged reports of all client processes for one run."""
 
-    def __init__(self, reports: Sequence[Report]) -> None:
+    def __init__(self, reports: Sequence[ClientRunReport]) -> None:
         self.each_ns = [unpacked(report.latencies) for report in reports]
         """Latencies in nanoseconds, one array per client process."""
         self.overdue_ns = [unpacked(report.overdue) for report in reports]

@@ -33,7 +33,7 @@ Operation = Callable[[], Awaitable[object]]
 Counters = Callable[[], Mapping[str, float]]
 
 
-class Driver(Protocol):
+class ClientUnderTest(Protocol):
     """The statistics and diagnostics that a benchmark reads from the protocol client under test, Q/U or another."""
 
     def statistics(self) -> Mapping[str, float]:
@@ -53,7 +53,7 @@ class Schedule:
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class ClientRunReport:
     """One client process's results for the measured window of a run, which begins after the warm-up.
 
     Latencies are encoded with :func:`qunfs.bench.harness.latencies.packed`.
@@ -69,7 +69,7 @@ class Report:
     """Total number of completed operations, including those outside the measured window."""
 
 
-class Recorder:
+class LatencyRecorder:
     """A collector of the latencies, CPU time and counter changes of one client process during the measured window."""
 
     def __init__(
@@ -116,16 +116,18 @@ class Recorder:
     def _now(self) -> tuple[float, dict[str, float]]:
         return time.process_time(), dict(self._counters())
 
-    def report(self) -> Report:
+    def report(self) -> ClientRunReport:
         """Return the latencies and resource usage recorded for the run."""
         cpu_after, after = self._after or self._now()
         cpu_before, before = self._before or (cpu_after, after)
         grown = {name: value - before.get(name, 0) for name, value in after.items()}
         memory = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
-        return Report(packed(self.latencies), packed(self.overdue), cpu_after - cpu_before, memory, grown, self._done)
+        return ClientRunReport(
+            packed(self.latencies), packed(self.overdue), cpu_after - cpu_before, memory, grown, self._done
+        )
 
 
-async def closed_loop(operation: Operation, recorder: Recorder) -> None:
+async def closed_loop(operation: Operation, recorder: LatencyRecorder) -> None:
     """Call ``operation`` repeatedly, recording each latency, until the run ends."""
     clock, until = time.monotonic_ns, recorder.until_ns
     began = clock()
@@ -146,7 +148,9 @@ async def messages() -> AsyncIterator[dict[str, Any]]:
         yield json.loads(line)
 
 
-async def run_loops(operations: Sequence[Operation], schedule: Schedule, recorder: Recorder, patience_s: float) -> bool:
+async def run_loops(
+    operations: Sequence[Operation], schedule: Schedule, recorder: LatencyRecorder, patience_s: float
+) -> bool:
     """Run one closed loop per operation, and return whether all finished within ``patience_s`` of the run's end."""
     await trio.sleep(max(0.0, schedule.begin - time.monotonic()))
     with trio.move_on_after(schedule.until - time.monotonic() + patience_s) as scope:
@@ -160,7 +164,7 @@ async def run_schedule(
     message: Mapping[str, Any],
     operations: Sequence[Operation],
     counters: Counters = dict,
-    recorder_of: Callable[[Schedule, Counters, Callable[[int], None]], Recorder] = Recorder,
+    recorder_of: Callable[[Schedule, Counters, Callable[[int], None]], LatencyRecorder] = LatencyRecorder,
     patience_s: float = STUCK_S,
     on_stuck: Callable[[], object] = lambda: None,
 ) -> None:
@@ -189,7 +193,7 @@ async def serve(operations: Sequence[Operation], counters: Counters, waits_for: 
         await run_schedule(message, operations, counters, on_stuck=abort)
 
 
-async def serve_through(driver: Driver, operations: Sequence[Operation]) -> None:
+async def serve_through(driver: ClientUnderTest, operations: Sequence[Operation]) -> None:
     """Call :func:`serve` with a protocol client's counters, and run Python's GC as rarely as a mount does."""
     garbage_collection.collect_rarely()
     await serve(operations, driver.statistics, lambda: driver.waiting(0.0))

@@ -13,9 +13,9 @@ from typing import Any, Final
 from qunfs.bench.harness import closed_loop
 from qunfs.bench.harness.closed_loop import Operation
 from qunfs.bench.harness.cpu_usage import rss_bytes
-from qunfs.bench.harness.document import Figures
 from qunfs.bench.harness.replicas import ask_all
-from qunfs.bench.harness.runs import ResourceSample, Window, combined, look
+from qunfs.bench.harness.result_format import Figures
+from qunfs.bench.harness.runs import MeasurementInterval, ResourceSample, combined, look
 from qunfs.cluster import Cluster, load
 from qunfs.driver.client import QuClient, open_client
 from qunfs.host.processes import replica_pid
@@ -88,7 +88,7 @@ class MeteredService:
         cpu_s = time.process_time() - start.cpu_s
         counters = self.core.statistics()
         grown = {name: value - start.counters.get(name, 0) for name, value in counters.items()}
-        window = Window(self.n, self.q, start.look)
+        window = MeasurementInterval(self.n, self.q, start.look)
         after = look(self._pids, await ask_all(self.core, self.n), [os.getppid()])
         return window.figures(after, latencies_ns, None, cpu_s, rss_bytes(os.getpid()) / 1e6, grown)
 

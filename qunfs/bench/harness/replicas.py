@@ -8,7 +8,7 @@ from typing import Any, Final
 import trio
 
 from qunfs.bench.harness.closed_loop import expected_error
-from qunfs.bench.harness.document import Figures
+from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.system import System
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client

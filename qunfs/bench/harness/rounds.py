@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Sequence
 from statistics import median
 from typing import Final, NamedTuple
 
-from qunfs.bench.harness.document import Figures, record, significant
+from qunfs.bench.harness.result_format import Figures, record, significant
 from qunfs.bench.harness.runs import Tell
 from qunfs.protocol.model.errors import LocalError
 

@@ -6,10 +6,10 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol
 
-from qunfs.bench.harness.clients import Clients, MergedReports, Progress
+from qunfs.bench.harness.clients import ClientProcessGroup, MergedReports, Progress
 from qunfs.bench.harness.cpu_usage import TICKS_PER_S, CpuSample, children, foreign, moment
-from qunfs.bench.harness.document import FOREIGN_MAX, Figures, per, significant
 from qunfs.bench.harness.latencies import summary
+from qunfs.bench.harness.result_format import FOREIGN_MAX, Figures, per, significant
 from qunfs.bench.harness.servers import Counters, ServerSample, ServerUsage, look_at, projected_ops_per_s
 
 ATTEMPTS: Final = 3
@@ -77,7 +77,7 @@ def look(pids: Sequence[int], told: Sequence[Counters | None], others: Sequence[
     return ResourceSample(moment({*pids, *block_servers, *others}), look_at(pids, told))
 
 
-class Window:
+class MeasurementInterval:
     """A measurement interval that starts at one resource sample and computes the results from a second."""
 
     def __init__(self, n: int, q: int, before: ResourceSample) -> None:
@@ -150,7 +150,7 @@ def _memory(work: ServerUsage, client_mb: float) -> dict[str, float | None]:
 
 def loops(
     servers: Servers,
-    clients: Clients,
+    clients: ClientProcessGroup,
     timing: Timing,
     on_progress: Progress | None = None,
     others: Sequence[int] = (),
@@ -163,7 +163,7 @@ def loops(
     ours = [*clients.pids, *others]
     schedule = clients.begin(timing.warm_up_s, timing.seconds)
     clients.follow(schedule.measured_from, schedule.begin, on_progress)
-    window = Window(servers.n, servers.q, look(servers.pids(), servers.ask(), ours))
+    window = MeasurementInterval(servers.n, servers.q, look(servers.pids(), servers.ask(), ours))
     with strike():
         clients.follow(schedule.until, schedule.begin, on_progress)
     ended = MergedReports(clients.reports())

@@ -6,7 +6,7 @@ from statistics import median
 from typing import Any, Final
 
 from qunfs.bench.harness.cpu_usage import children, cpu_s, rss_bytes
-from qunfs.bench.harness.document import Figures, per, significant
+from qunfs.bench.harness.result_format import Figures, per, significant
 
 Counters = Mapping[str, Any]
 

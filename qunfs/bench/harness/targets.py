@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from qunfs.bench.harness.cpu_usage import children
-from qunfs.bench.harness.document import FOREIGN_MAX, HEALTHY, WITHOUT_SERVERS, Figures
 from qunfs.bench.harness.mounting import NoServers, mounted_with, passed_through, passthrough_directories
 from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.result_format import FOREIGN_MAX, HEALTHY, WITHOUT_SERVERS, Figures
 from qunfs.bench.harness.rounds import set_ratio
 from qunfs.bench.harness.runs import FaultScope, Servers
 from qunfs.bench.system import System, scratch_name, uninterrupted
@@ -25,7 +25,7 @@ _SINGLE_CLIENT: Final = {"clients": 1, "processes": 1}
 
 
 @dataclass(frozen=True, slots=True)
-class Target:
+class BenchmarkTarget:
     """A file system to run a workload on, with the means to mount and monitor it."""
 
     configuration: Figures
@@ -39,10 +39,10 @@ class Target:
     """PIDs of long-running processes that, with their descendants, serve this target in addition to ``servers``."""
 
 
-def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> list[Target]:
+def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> list[BenchmarkTarget]:
     """Return one benchmark target per set of mount options in ``variants``.  The cluster must not be mounted yet."""
     return [
-        Target(
+        BenchmarkTarget(
             configuration(system, "", variant=variant, **_SINGLE_CLIENT),
             system.mountpoint,
             servers,
@@ -52,7 +52,7 @@ def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> 
     ]
 
 
-def yardsticks(scratch: Path, timeout_s: float) -> list[Target]:
+def yardsticks(scratch: Path, timeout_s: float) -> list[BenchmarkTarget]:
     """Return the two local baselines: a FUSE passthrough mount, and the plain directory behind it."""
     below, top = passthrough_directories(scratch)
 
@@ -62,13 +62,13 @@ def yardsticks(scratch: Path, timeout_s: float) -> list[Target]:
             yield [pid]
 
     return [
-        Target({"variant": "passthrough", **_SINGLE_CLIENT, **WITHOUT_SERVERS}, top, NoServers(), passthrough),
+        BenchmarkTarget({"variant": "passthrough", **_SINGLE_CLIENT, **WITHOUT_SERVERS}, top, NoServers(), passthrough),
         _plain_directory("directory", below),
     ]
 
 
 @contextlib.contextmanager
-def rival(name: str, directory: Path) -> Iterator[Target]:
+def rival(name: str, directory: Path) -> Iterator[BenchmarkTarget]:
     """Yield a benchmark target for a scratch directory on another file system, and remove the directory on exit.
 
     Raises LocalError.
@@ -89,13 +89,13 @@ def rival(name: str, directory: Path) -> Iterator[Target]:
                     raise LocalError(f"cannot remove {own}: {error.strerror}; remove it yourself") from error
 
 
-def _plain_directory(name: str, directory: Path, **more: object) -> Target:
+def _plain_directory(name: str, directory: Path, **more: object) -> BenchmarkTarget:
     """Return a benchmark target for a directory that needs no mounting."""
     made = {"variant": name, **_SINGLE_CLIENT, **WITHOUT_SERVERS, **more}
-    return Target(made, directory, NoServers(), lambda: contextlib.nullcontext(()))
+    return BenchmarkTarget(made, directory, NoServers(), lambda: contextlib.nullcontext(()))
 
 
-def processes_behind(places: Sequence[Target]) -> list[int]:
+def processes_behind(places: Sequence[BenchmarkTarget]) -> list[int]:
     """Return the PIDs of the long-running processes that serve any of the file systems under comparison.
 
     Their background work must not count as CPU use by unrelated programs.
@@ -106,7 +106,7 @@ def processes_behind(places: Sequence[Target]) -> list[int]:
     return found
 
 
-def adjust_disturbance(place: Target, run: Figures) -> Figures:
+def adjust_disturbance(place: BenchmarkTarget, run: Figures) -> Figures:
     """Return ``run``, counting only hypervisor steal time as outside CPU use if the target's PIDs are unknown.
 
     This applies to a file system that the user supplied (a rival), whose own processes cannot be distinguished from

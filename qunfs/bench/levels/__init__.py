@@ -4,7 +4,7 @@ A *fault level* is a cluster's ``b`` and ``t``: how many Byzantine servers and h
 The levels are measured alternately, so that drift in the machine's speed affects all of them alike.
 
 * ``faults`` kills servers or makes them lie during a run.  Read it first.
-* ``turns`` schedules the runs of each level, workload and fault, and ``trials`` performs a single run.
-* ``time_slices`` compares healthy clusters in time slices of tens of milliseconds, using ``turn_client``.
+* ``fault_run_scheduler`` schedules the runs of each level, workload and fault, and ``trials`` performs a single run.
+* ``interleaved_comparison`` compares healthy clusters in time slices of tens of milliseconds, using ``turn_client``.
 * ``faulty_mounts`` adds fault injection to the benchmarks that run on a mount.
 """

@@ -11,8 +11,8 @@ from functools import partial
 from typing import Final
 
 from qunfs.base.paths import open_log
-from qunfs.bench.harness.document import DEAD, HEALTHY, LYING, Figures, significant
 from qunfs.bench.harness.replicas import ReplicaMonitor
+from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, Figures, significant
 from qunfs.bench.harness.runs import FaultScope
 from qunfs.bench.system import System
 from qunfs.block_server.supervisor import block_pid, require_running

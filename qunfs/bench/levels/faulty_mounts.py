@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
-from qunfs.bench.harness.document import Figures
 from qunfs.bench.harness.mounting import mounted_with
+from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.harness.runs import FaultScope
-from qunfs.bench.harness.targets import Target, mounts_of
+from qunfs.bench.harness.targets import BenchmarkTarget, mounts_of
 from qunfs.bench.levels.faults import FaultInjector
 from qunfs.bench.system import System
 from qunfs.protocol.model.errors import LocalError
@@ -21,7 +21,7 @@ from qunfs.protocol.model.errors import LocalError
 
 def under(
     faults: FaultInjector, names: Sequence[str], variants: Mapping[str, str], *, with_waits: bool
-) -> list[Target]:
+) -> list[BenchmarkTarget]:
     """Return a benchmark target for each combination of mount options and server fault that the cluster tolerates.
 
     Set ``with_waits`` for workloads that report no latencies, to read them from the mount's metrics instead.

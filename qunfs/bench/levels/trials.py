@@ -5,9 +5,9 @@ Each run starts new clients, so they do not remember which servers lied in earli
 
 from dataclasses import replace
 
-from qunfs.bench.harness.document import Figures
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.harness.runs import FaultScope, Tell, Timing
 from qunfs.bench.levels.faults import FaultInjector
 from qunfs.bench.workloads.counters import counter

@@ -3,7 +3,8 @@
 * ``levels`` builds the main table, which compares fault levels.  Read it first.
 * ``conclusions`` summarizes that table in sentences, ``level_plot`` plots it, and ``markdown`` exports it.
 * ``projection`` presents the estimated throughput with one machine per server.
-* ``plots``, ``tables`` and ``attack_table`` present the other benchmarks, and ``paper`` holds the paper's numbers.
+* ``plots``, ``tables`` and ``attack_table`` present the other benchmarks, and ``published_results`` holds the paper's
+  numbers.
 * ``html_page`` assembles the self-contained report.
 """
 

@@ -3,16 +3,16 @@
 from collections.abc import Sequence
 from typing import Final
 
-from qunfs.bench.harness.document import DEAD, HEALTHY, LYING
+from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING
 from qunfs.bench.harness.rounds import ROUNDS_MIN, Ratio
 from qunfs.bench.report.levels import (
     LATENCY,
     POSTMARK,
     THROUGHPUT,
+    FaultLevelTable,
     Figures,
     Level,
     Metric,
-    Table,
     counted,
     milliseconds,
     percent_range,
@@ -22,7 +22,7 @@ from qunfs.bench.report.levels import (
 _UNSTEADY: Final = "The runs differ too much to tell"
 
 
-def sentences(table: Table) -> list[str]:
+def sentences(table: FaultLevelTable) -> list[str]:
     """Return sentences on the cost of fault tolerance, of tolerating one more fault, and of actual faults.
 
     Use the PostMark results if there are any, and otherwise the update throughput.
@@ -34,7 +34,7 @@ def sentences(table: Table) -> list[str]:
     return [_tolerance(table, measure, levels), _step(table, measure, levels), _faults(table, measure, levels)]
 
 
-def warnings(table: Table) -> list[str]:
+def warnings(table: FaultLevelTable) -> list[str]:
     """Return a warning if other programs disturbed most of the table's runs."""
     are_most = 2 * sum(table.is_disturbed(*cell) for cell in table.records) > len(table.records)
     return ["Other programs disturbed most of these runs. Measure again on an idle machine."] if are_most else []
@@ -66,7 +66,7 @@ def _doubt(ratio: Ratio, question: str) -> str:
     return _too_few(question) if ratio.is_steady else f"{_UNSTEADY} {question}."
 
 
-def _tolerance(table: Table, measure: Metric, levels: list[Level]) -> str:
+def _tolerance(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> str:
     """Describe the speed without faults of the second and the highest fault level (b), relative to the lowest.
 
     With only one level, give its absolute rate.
@@ -97,7 +97,7 @@ def _tolerance(table: Table, measure: Metric, levels: list[Level]) -> str:
     return " ".join(phrases)
 
 
-def _step(table: Table, measure: Metric, levels: list[Level]) -> str:
+def _step(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> str:
     """Describe the cost of moving to the next higher fault tolerance that was measured.
 
     Compare the two lowest levels with b > 0 if there are two, and otherwise the two highest levels.
@@ -120,7 +120,7 @@ def _step(table: Table, measure: Metric, levels: list[Level]) -> str:
     return " ".join([f"Going from {low.name} to {high.name} takes {servers}{speed}.", *doubts[:1]])
 
 
-def _faults(table: Table, measure: Metric, levels: list[Level]) -> str:
+def _faults(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> str:
     """Describe the slowdown that dead and lying servers cause, the longest stall, and the number of lies."""
     costs, doubts, scarce, most = [], [], [], 0.0
     for fault, who in ((DEAD, "dead servers"), (LYING, "liars")):

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs.bench.harness.document import MEASURED
 from qunfs.bench.harness.drawing import Panel, as_svg, shares_plot, why_no_plots
+from qunfs.bench.harness.result_format import MEASURED
 from qunfs.bench.report import conclusions, level_plot, levels, projection
 from qunfs.bench.report.plots import plot
 
@@ -97,7 +97,7 @@ def _name_of(document: Figures) -> str:
     return "direct calls" if is_direct else str(document["workload"])
 
 
-def _heading(table: levels.Table, among: int) -> str:
+def _heading(table: levels.FaultLevelTable, among: int) -> str:
     if among > 1:
         return f"<h2>{html.escape(table.conditions)}</h2>"
     return f"<h2>{projection.MEASURED_TITLE}</h2>" * bool(table.projected)
@@ -107,7 +107,7 @@ def _panels(panels: Sequence[Panel]) -> str:
     return "" if why_no_plots() else "".join(_image(one.title, as_svg(shares_plot([one]))) for one in panels)
 
 
-def _projection(table: levels.Table) -> str:
+def _projection(table: levels.FaultLevelTable) -> str:
     if not table.projected:
         return ""
     head, *body = projection.rows(table)
@@ -120,7 +120,7 @@ def _projection(table: levels.Table) -> str:
     )
 
 
-def _level_comparison(table: levels.Table) -> str:
+def _level_comparison(table: levels.FaultLevelTable) -> str:
     """Render the summary sentences, table and plots that compare the fault levels."""
     items = "".join(f"<li>{html.escape(sentence)}</li>" for sentence in conclusions.sentences(table))
     items += "".join(f"<li><b>{warning}</b></li>" for warning in conclusions.warnings(table))
@@ -135,7 +135,7 @@ def _level_comparison(table: levels.Table) -> str:
     ) + "<p class='small'>Error bars show how far the parts of the run differ. A single run has none.</p>" * bool(drawn)
 
 
-def _level(table: levels.Table, level: levels.Level) -> str:
+def _level(table: levels.FaultLevelTable, level: levels.Level) -> str:
     """Render one fault level's table rows.
 
     The level's description appears to the left of its results, or in a header row above them on a narrow screen.

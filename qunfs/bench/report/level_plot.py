@@ -4,19 +4,19 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.harness.document import HEALTHY
 from qunfs.bench.harness.drawing import Line, Panel, paper_line, require_matplotlib, save, shares_plot
-from qunfs.bench.report import paper, projection
+from qunfs.bench.harness.result_format import HEALTHY
+from qunfs.bench.report import projection, published_results
 from qunfs.bench.report.levels import (
     LATENCY,
     MEASURES,
     POSTMARK,
     SHOWN_FAULTS,
     THROUGHPUT,
+    FaultLevelTable,
     Figures,
     Level,
     Metric,
-    Table,
     tables,
 )
 
@@ -43,18 +43,18 @@ def draw(documents: Sequence[Figures], stem: Path) -> list[Path]:
     return []
 
 
-def plotted(table: Table) -> list[Metric]:
+def plotted(table: FaultLevelTable) -> list[Metric]:
     """Return the metrics with a fault-free result at the lowest fault level and at least one more to compare with."""
     first = table.levels[0]
     return [one for one in MEASURES if table.value(first, HEALTHY, one) and len(table.of(one)) > 1]
 
 
-def panels(table: Table) -> list[Panel]:
+def panels(table: FaultLevelTable) -> list[Panel]:
     """Return the panels of the measured metrics, followed by the panel of projected throughput."""
     return [*measured(table), *projected(table)]
 
 
-def measured(table: Table) -> list[Panel]:
+def measured(table: FaultLevelTable) -> list[Panel]:
     """Return one panel for each measured metric that can be plotted."""
     first, names = table.levels[0], _names(table.levels)
     where = "Your clusters" if first.cluster else "One machine"
@@ -64,7 +64,7 @@ def measured(table: Table) -> list[Panel]:
     ]
 
 
-def projected(table: Table) -> list[Panel]:
+def projected(table: FaultLevelTable) -> list[Panel]:
     """Return a list with the panel of estimated throughput with one machine per server, or [] if there is none."""
     if not table.projected:
         return []
@@ -85,7 +85,7 @@ def _names(levels: Sequence[Level]) -> list[str]:
     return [level.name.replace(", ", "\n").replace(" (", "\n(").replace("$", r"\$") for level in levels]
 
 
-def _lines(table: Table, measure: Metric) -> list[Line]:
+def _lines(table: FaultLevelTable, measure: Metric) -> list[Line]:
     lines = [Line(_LABELS[fault]) for fault in SHOWN_FAULTS]
     for line, fault, offset in zip(lines, SHOWN_FAULTS, _OFFSETS, strict=True):
         for x, level in enumerate(table.levels):
@@ -99,9 +99,9 @@ def _lines(table: Table, measure: Metric) -> list[Line]:
     return lines
 
 
-def _of_the_paper(table: Table) -> Line:
+def _of_the_paper(table: FaultLevelTable) -> Line:
     """Return the Q/U paper's PostMark rates as a line, relative to its rate at the table's lowest fault level."""
-    rates = {x: paper.POSTMARK_PER_S.get(one.b) for x, one in enumerate(table.levels) if one.b == one.t}
+    rates = {x: published_results.POSTMARK_PER_S.get(one.b) for x, one in enumerate(table.levels) if one.b == one.t}
     first = rates.get(0)
     shares = {x: rate / first for x, rate in rates.items() if rate and first}
     return paper_line(_PAPER, shares if len(shares) > 1 else {})

@@ -1,7 +1,7 @@
 """Build the table that compares fault levels: select its result records, and format its cells and legend.
 
 A *share* is a result relative to that of the first level with healthy servers.  *Short turns* are the brief,
-alternating time slices in which healthy levels are measured (:mod:`qunfs.bench.levels.time_slices`).
+alternating time slices in which healthy levels are measured (:mod:`qunfs.bench.levels.interleaved_comparison`).
 """
 
 from collections import Counter
@@ -11,7 +11,7 @@ from pathlib import PurePath
 from statistics import median
 from typing import Any, Final, NamedTuple
 
-from qunfs.bench.harness.document import DEAD, HEALTHY, LYING, fault_of
+from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, fault_of
 from qunfs.bench.harness.rounds import PARTS, ROUNDS_MIN, SPREAD_MAX, Ratio, ratio_of
 
 Figures = Mapping[str, Any]
@@ -100,7 +100,7 @@ class Cell(NamedTuple):
 
 
 @dataclass(slots=True)
-class Table:
+class FaultLevelTable:
     """A comparison of fault levels that were measured under the same conditions."""
 
     conditions: str
@@ -308,7 +308,7 @@ def percent_range(low: float, high: float) -> str:
     return " to ".join(dict.fromkeys((f"{low:.0%}", f"{high:.0%}")))
 
 
-def tables(documents: Sequence[Figures]) -> list[Table]:
+def tables(documents: Sequence[Figures]) -> list[FaultLevelTable]:
     """Return one fault-level table per set of measurement conditions, largest first.
 
     If two records belong in the same cell, the later one wins.
@@ -318,7 +318,7 @@ def tables(documents: Sequence[Figures]) -> list[Table]:
         groups.setdefault(_conditions(document, one), []).append((document, one))
     found = []
     for conditions, group in groups.items():
-        table = Table(conditions, group[-1][0].get("without_postmark") or "")
+        table = FaultLevelTable(conditions, group[-1][0].get("without_postmark") or "")
         table.missed = list(dict.fromkeys(turn for document, _ in group for turn in document.get("missed", ())))
         planned = {clients for document, _ in group for clients in document.get("loads", ())}
         names = _short_names({_level(one) for _, one in group})
@@ -338,7 +338,7 @@ def _short_names(levels: set[Level]) -> dict[Level, Level]:
     return {level: level._replace(cluster=PurePath(level.cluster).name) if are_unlike else level for level in levels}
 
 
-def _add_turns(table: Table, of_records: Sequence[Figures | None], names: Mapping[Level, Level]) -> None:
+def _add_turns(table: FaultLevelTable, of_records: Sequence[Figures | None], names: Mapping[Level, Level]) -> None:
     """Add the latest throughput projection to a table, and the samples from brief alternating measurements.
 
     The samples are added only if all of the table's results come from the same comparison.
@@ -408,7 +408,7 @@ def _comparable(records: Sequence[Figures], measure: Metric, planned: set[int]) 
     return [one for one in records if size(one) == best]
 
 
-def rows(table: Table) -> list[list[str]]:
+def rows(table: FaultLevelTable) -> list[list[str]]:
     """Return the table as rows of plain-text cells, starting with the header row."""
     found = [["level", "servers", "survives", "state", *HEAD]]
     for level in table.levels:

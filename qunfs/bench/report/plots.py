@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.bench.harness.document import fault_of
 from qunfs.bench.harness.drawing import Line, bars_plot, lines_plot, panels_plot, paper_line, require_matplotlib, save
-from qunfs.bench.report import paper
+from qunfs.bench.harness.result_format import fault_of
+from qunfs.bench.report import published_results
 from qunfs.bench.soak.plot import soak
 from qunfs.bench.workloads.contents.plot import contents
 from qunfs.bench.workloads.nfs_server.plot import nfs_server
@@ -133,7 +133,9 @@ def capacity(records: Sequence[Figures]) -> "Figure | None":
     lines = [
         by_faults(f"{label}, projected", ours, projected, best=True) for label, ours in _loops(records, "increment")
     ]
-    lines += [paper_line(f"{label}, paper (measured, 2005)", points) for label, points in paper.THROUGHPUT.items()]
+    lines += [
+        paper_line(f"{label}, paper (measured, 2005)", points) for label, points in published_results.THROUGHPUT.items()
+    ]
     return lines_plot(
         lines, "Projected capacity with a machine per server, increments at peak load", FAULTS, "increments/s"
     )
@@ -146,7 +148,7 @@ def latency(records: Sequence[Figures]) -> "Figure | None":
         for operation in ("increment", "fetch")
         for label, ours in _loops(records, operation)
     ]
-    lines.append(paper_line("Q/U, increment, paper (mean)", {1: paper.RESPONSE_US["preferred"]}))
+    lines.append(paper_line("Q/U, increment, paper (mean)", {1: published_results.RESPONSE_US["preferred"]}))
     return lines_plot(lines, "Median response time, fewest clients", FAULTS, "microseconds")
 
 
@@ -188,7 +190,7 @@ def contention(records: Sequence[Figures]) -> "Figure | None":
                     if part[kind] is not None:
                         line.add(part["contending_clients"], part[kind]["mean"])
                 lines.append(line)
-                points = paper.CONTENTION_US[one["operation"]][kind]
+                points = published_results.CONTENTION_US[one["operation"]][kind]
                 lines.append(paper_line(f"{one['operation']}, {kind}, paper", points))
     return lines_plot(
         lines,
@@ -209,7 +211,7 @@ def nfs(records: Sequence[Figures]) -> "Figure | None":
     for one in ours:
         values = {part["operation"]: part["latency_us"]["p50"] for part in one["parts"]}
         groups.append((f"b={one['b']}{_conditions(one, ours)}, median", [values.get(name) for name in names]))
-    groups.append(("paper, b=1, mean", [paper.NFS_US.get(name) for name in names]))
+    groups.append(("paper, b=1, mean", [published_results.NFS_US.get(name) for name in names]))
     return bars_plot(names, groups, "NFS procedures, response time", "microseconds")
 
 
@@ -220,7 +222,7 @@ def postmark(records: Sequence[Figures]) -> "Figure | None":
     """
     series = _series([one for one in _of(records, "postmark") if one["variant"] != "direct"], _access_path)
     lines = [by_faults(label, same, ops_per_s) for label, same in series.items()]
-    lines.append(paper_line("paper (a machine per server)", paper.POSTMARK_PER_S))
+    lines.append(paper_line("paper (a machine per server)", published_results.POSTMARK_PER_S))
     return lines_plot(lines, "PostMark", FAULTS, "transactions/s")
 
 

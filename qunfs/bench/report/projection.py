@@ -4,13 +4,13 @@ from statistics import median
 from typing import Final
 
 from qunfs.bench.harness.rounds import Ratio, ratio_of
-from qunfs.bench.report import paper
-from qunfs.bench.report.levels import DISTURBED, Level, Table, percent_range, rounded
+from qunfs.bench.report import published_results
+from qunfs.bench.report.levels import DISTURBED, FaultLevelTable, Level, percent_range, rounded
 
 MEASURED_TITLE: Final = "With all servers on one machine (measured)"
 TITLE: Final = "With a machine for each server (a projection)"
-YARDSTICK, _HIGHEST = (Level(b, b, 5 * b + 1, "") for b in paper.COMPARED_LEVELS)
-OF_THE_PAPER: Final = {YARDSTICK: 1.0, _HIGHEST: 1 - paper.LOST["Q/U"]}
+YARDSTICK, _HIGHEST = (Level(b, b, 5 * b + 1, "") for b in published_results.COMPARED_LEVELS)
+OF_THE_PAPER: Final = {YARDSTICK: 1.0, _HIGHEST: 1 - published_results.LOST["Q/U"]}
 """Throughput at b=1 and b=5 relative to b=1, as measured in the Q/U paper."""
 LEGEND: Final = (
     "It is calculated as n/q divided by one replica's time for an update, because each update needs q of n servers.",
@@ -19,12 +19,12 @@ LEGEND: Final = (
 )
 
 
-def shares(table: Table) -> dict[Level, Ratio]:
+def shares(table: FaultLevelTable) -> dict[Level, Ratio]:
     """Return each fault level's estimated throughput with one machine per server, relative to that of b=1."""
     return {level: ratio_of(rates, table.projected[YARDSTICK]) for level, rates in sorted(table.projected.items())}
 
 
-def rows(table: Table) -> list[list[str]]:
+def rows(table: FaultLevelTable) -> list[list[str]]:
     """Return the estimated throughputs as rows of plain-text cells, starting with the header row."""
     found = [["level", "servers", "projected throughput", "spread", "the paper"]]
     for level, share in shares(table).items():
@@ -36,12 +36,12 @@ def rows(table: Table) -> list[list[str]]:
     return found
 
 
-def legend(table: Table) -> list[str]:
+def legend(table: FaultLevelTable) -> list[str]:
     """Return the lines that explain how the throughput is estimated, and what the estimate leaves out."""
     return [*LEGEND, DISTURBED] if table.are_turns_disturbed else [*LEGEND]
 
 
-def sentence(table: Table) -> str:
+def sentence(table: FaultLevelTable) -> str:
     """Return a summary that compares the projected throughput at b=5, relative to b=1, with the Q/U paper's result."""
     share = shares(table)[_HIGHEST]
     if not share.is_steady:

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
-from qunfs.bench.harness.document import HEALTHY, Figures, fault_of, read
+from qunfs.bench.harness.result_format import HEALTHY, Figures, fault_of, read
 from qunfs.bench.report import attack_table
 from qunfs.bench.workloads.counters.counter import peak
 

@@ -6,10 +6,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from qunfs.bench.harness.cpu_usage import PAGE_BYTES, rss_bytes
-from qunfs.bench.harness.document import Figures, record, significant
 from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
 from qunfs.bench.harness.replicas import ReplicaMonitor, configuration
-from qunfs.bench.harness.runs import Tell, Window, look
+from qunfs.bench.harness.result_format import Figures, record, significant
+from qunfs.bench.harness.runs import MeasurementInterval, Tell, look
 from qunfs.bench.room.files import LOOPS, FileWorkload
 from qunfs.bench.system import System, run_command
 from qunfs.cluster.times import Times
@@ -101,7 +101,7 @@ class FootprintBenchmark:
         before, before_s = look(servers.pids(), self._statuses()), time.process_time()
         latencies_ns = self._files.churn(seconds)
         after, client_s = look(servers.pids(), self._statuses()), time.process_time() - before_s
-        window, counters = Window(servers.n, servers.q, before), traffic(before, after, servers.q)
+        window, counters = MeasurementInterval(servers.n, servers.q, before), traffic(before, after, servers.q)
         return window.figures(after, latencies_ns, None, client_s, rss_bytes(os.getpid()) / 1e6, counters) | NOT_COUNTED
 
     def _memory_mb(self) -> tuple[float, float]:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.bench.harness.mounting import passed_through, passthrough_directories
-from qunfs.bench.soak.churn import PER_DIRECTORY, Churn
+from qunfs.bench.soak.churn import PER_DIRECTORY, ChurnWorkload
 
 EVERY: Final = 4
 """Number of soak transactions per baseline transaction, chosen so that the replicas are almost never idle."""
@@ -22,7 +22,7 @@ class PassthroughBaseline:
 
     def __init__(self, top: Path, pid: int) -> None:
         self.pid: Final = pid
-        self._churn = Churn(top)
+        self._churn = ChurnWorkload(top)
         self._operations = self._spent_ns = 0
         for _ in range(PER_DIRECTORY):
             self._churn.grow()

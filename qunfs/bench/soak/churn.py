@@ -29,7 +29,7 @@ class _File:
             raise LocalError(f"{self.path}: it does not hold the {self.size} bytes that were written")
 
 
-class Churn:
+class ChurnWorkload:
     """A set of files under continuous change.  Methods raise OSError, and LocalError if a check finds wrong data."""
 
     def __init__(self, top: Path) -> None:

@@ -5,7 +5,7 @@ from functools import partial
 from statistics import fmean
 from typing import Final
 
-from qunfs.bench.harness.document import Figures, significant
+from qunfs.bench.harness.result_format import Figures, significant
 from qunfs.bench.soak.sampling import BLOCK_SERVER, MOUNT, REPLICA
 
 PARTS: Final = 6

@@ -8,12 +8,12 @@ from array import array
 from typing import Final
 
 from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
-from qunfs.bench.harness.document import Figures, record
 from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
 from qunfs.bench.harness.replicas import configuration
-from qunfs.bench.harness.runs import ResourceSample, Servers, Tell, Window, look
+from qunfs.bench.harness.result_format import Figures, record
+from qunfs.bench.harness.runs import MeasurementInterval, ResourceSample, Servers, Tell, look
 from qunfs.bench.soak.baseline import EVERY, PassthroughBaseline, passthrough_baseline
-from qunfs.bench.soak.churn import Churn
+from qunfs.bench.soak.churn import ChurnWorkload
 from qunfs.bench.soak.drift import PARTS, drift
 from qunfs.bench.soak.sampling import MOUNT, Sampler
 from qunfs.bench.system import System, processes_of, remount
@@ -43,7 +43,7 @@ class Soak:
     def __init__(self, system: System, servers: Servers, options: str, files: int, step: Tell, tell: Tell) -> None:
         self._system, self._servers, self._options, self._files = system, servers, options, files
         self._step, self._tell = step, tell
-        self._churn = Churn(system.mountpoint)
+        self._churn = ChurnWorkload(system.mountpoint)
         self._latest: tuple[list[Figures], int, ResourceSample, float, float] | None = None
         """State at the latest sample: all samples, the operation count, server statistics, mount CPU and memory."""
         self._latencies_ns = array("Q")
@@ -100,7 +100,7 @@ class Soak:
             return None
         samples, done, last, mount_s, mount_mb = self._latest
         cluster, q = self._system.cluster, self._servers.q
-        window, counters = Window(cluster.n, q, self._first), traffic(self._first, last, q)
+        window, counters = MeasurementInterval(cluster.n, q, self._first), traffic(self._first, last, q)
         run = window.figures(last, self._latencies_ns[:done], None, mount_s, mount_mb, counters) | NOT_COUNTED
         contents = "replicated" if cluster.replicates_contents else "local"
         variant = ", ".join(filter(None, (f"{contents} contents", self._options)))

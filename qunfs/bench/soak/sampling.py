@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.bench.harness.cpu_usage import children_cpu_s, cpu_s, foreign, moment, rss_bytes
-from qunfs.bench.harness.document import Figures, per, significant
 from qunfs.bench.harness.latencies import summary
+from qunfs.bench.harness.result_format import Figures, per, significant
 from qunfs.bench.harness.runs import Servers
 from qunfs.bench.soak.baseline import PassthroughBaseline
 from qunfs.bench.system import System, processes_of

@@ -2,8 +2,8 @@
 
 A command parses its options, runs a workload from ``qunfs.bench``, and defines the columns of its result table.  Read
 :mod:`nfs` first, as a short example.  Four modules are shared: :mod:`options` (common options), :mod:`output` (progress
-in a ``View``, results in a ``Sink``), :mod:`levels` (fault injection options) and :mod:`places` (the clusters and other
-file systems to compare).
+in a ``BenchmarkProgress``, results in a ``ResultWriter``), :mod:`levels` (fault injection options) and
+:mod:`target_options` (the clusters and other file systems to compare).
 """
 
 import typer

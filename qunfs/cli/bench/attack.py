@@ -6,9 +6,12 @@ from typing import Annotated, Any, Final
 import typer
 
 from qunfs.cli.bench.options import FAULTS_MAX, JsonOption, Numbers, PlaceOption, PlotOption, RepeatOption, numbers
-from qunfs.cli.bench.output import Figures, View, field, sink
+from qunfs.cli.bench.output import BenchmarkProgress, Figures, field, sink
 from qunfs.cli.options import Durability, DurabilityOption, duration_option
 from qunfs.cli.output import console
+from qunfs.compat.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
 
 ATTACKERS_MAX: Final = 16
 USUAL_FAULTS: Final = Numbers([1, 3])
@@ -17,7 +20,7 @@ SECONDS: Final = 2.0
 QUICK_SECONDS: Final = 0.6
 
 
-class Kinds(tuple[str, ...]):
+class AttackNames(tuple[str, ...]):
     """A list of attack names, written with commas."""
 
     __slots__ = ()
@@ -36,11 +39,11 @@ def attacker_counts(text: str) -> Numbers:
     return numbers(str(text), 1, ATTACKERS_MAX)
 
 
-def kinds(text: str) -> Kinds:
+def kinds(text: str) -> AttackNames:
     """Parse a comma-separated list of attack names, keeping their order.  Raises typer.BadParameter."""
     from qunfs.bench.workloads.attack.attacking import ATTACKS
 
-    found = Kinds(dict.fromkeys(part.strip() for part in str(text).split(",")))
+    found = AttackNames(dict.fromkeys(part.strip() for part in str(text).split(",")))
     for name in found:
         if name not in ATTACKS:
             raise typer.BadParameter(f"{name!r} is not an attack; choose from: {', '.join(ATTACKS)}")
@@ -56,7 +59,7 @@ def attack(
         typer.Option(parser=attacker_counts, metavar="K", help="Malevolent clients per attack; server attacks use B."),
     ] = USUAL_ATTACKERS,
     kinds: Annotated[
-        Kinds | None,
+        AttackNames | None,
         typer.Option(parser=kinds, metavar="NAMES", help="Attacks, with commas; by default all continuous ones."),
     ] = None,
     clients: Annotated[int, typer.Option(min=1, max=8, metavar="K", help="Correct clients.")] = 2,
@@ -85,7 +88,7 @@ def attack(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.harness.runs import Timing
     from qunfs.bench.report.attack_table import rows
     from qunfs.bench.system import interruptible
@@ -98,7 +101,7 @@ def attack(
     length = seconds or (QUICK_SECONDS if quick else SECONDS)
     timing = Timing(length, length / 4)
     chosen = [attacking.ATTACKS[name] for name in kinds or attacking.USUAL]
-    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+    with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         records: list[dict[str, Any]] = []
         for b in faults:
             plan = attacking.plan(b, chosen, attackers)

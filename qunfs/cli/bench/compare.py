@@ -21,7 +21,7 @@ from qunfs.cli.bench.options import (
     given_of,
     refuse_beside_cluster,
 )
-from qunfs.cli.bench.output import Figures, View, make_directory, sink
+from qunfs.cli.bench.output import BenchmarkProgress, Figures, make_directory, sink
 from qunfs.cli.bench.report import print_levels, write
 from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability, cluster_directory
@@ -30,7 +30,7 @@ from qunfs.compat.old_names import attributes_of
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
-    from qunfs.bench.levels.turns import Plan
+    from qunfs.bench.levels.fault_run_scheduler import Plan
     from qunfs.bench.system import System
 
 __getattr__ = attributes_of(__name__)
@@ -103,9 +103,9 @@ def compare(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import document
     from qunfs.bench.harness.existing_cluster import existing_system
-    from qunfs.bench.levels import turns
+    from qunfs.bench.harness.result_format import document
+    from qunfs.bench.levels import fault_run_scheduler
     from qunfs.bench.system import interruptible, temporary_replicas
 
     refuse_beside_cluster(context)
@@ -113,14 +113,14 @@ def compare(
     if unlike_the_paper and given_of(context, ["durability"]):
         raise typer.BadParameter(f"{unlike_the_paper[0]} leaves out the paper's benchmarks: leave out --durability")
     names = faults_of(faults, faulty, under)
-    plan = turns.QUICK if quick else turns.FULL
+    plan = fault_run_scheduler.QUICK if quick else fault_run_scheduler.FULL
     if repeat:
         plan = replace(plan, timing=replace(plan.timing, repeat=repeat), seconds_per_level=math.inf)
     if transactions:
         plan = replace(plan, postmark=(plan.postmark[0], transactions))
     make_directory(out)
-    with interruptible(), sink(json_to, plot_to) as target, View() as view:
-        if why_not := turns.why_no_postmark():
+    with interruptible(), sink(json_to, plot_to) as target, BenchmarkProgress() as view:
+        if why_not := fault_run_scheduler.why_no_postmark():
             say(f"PostMark is left out: {why_not}")
         systems = [existing_system(one, client, place, view.step, to_mount=not why_not) for one in cluster or ()] or [
             temporary_replicas(b, "sync", place, view.of(b), contents=contents.value, t=t)
@@ -147,16 +147,16 @@ def _levels(
     quick: bool,
     why_not: str | None,
     out: Path,
-    view: View,
+    view: BenchmarkProgress,
 ) -> dict[str, Any]:
     """Measure clusters of each fault tolerance for the main table, and return the results.  Each round saves them."""
-    from qunfs.bench.harness.document import HEALTHY, document, save
     from qunfs.bench.harness.replicas import observed
-    from qunfs.bench.levels import time_slices, turns
+    from qunfs.bench.harness.result_format import HEALTHY, document, save
+    from qunfs.bench.levels import fault_run_scheduler, interleaved_comparison
     from qunfs.bench.levels.faults import FaultInjector
 
     until = time.monotonic() + _TABLE_TIME_SHARE * plan.seconds_per_level * len(systems)
-    trials = turns.trials_of(plan, view.progress, with_postmark=not why_not)
+    trials = fault_run_scheduler.trials_of(plan, view.progress, with_postmark=not why_not)
     missed: list[str] = []
 
     def on_miss(turn: str) -> None:
@@ -168,8 +168,10 @@ def _levels(
         short = None
         if HEALTHY in faults:
             files, seconds = None if why_not else plan.postmark[0], plan.short_turns_s * len(levels)
-            short = time_slices.compare(levels, plan.clients, files, seconds, view.step)
-        for records in turns.rounds(levels, faults, trials, plan.timing, view.step, until, on_miss, by_level=True):
+            short = interleaved_comparison.compare(levels, plan.clients, files, seconds, view.step)
+        for records in fault_run_scheduler.rounds(
+            levels, faults, trials, plan.timing, view.step, until, on_miss, by_level=True
+        ):
             made = document(
                 "levels", records, quick=quick, without_postmark=why_not, loads=plan.clients, missed=missed, turns=short
             )
@@ -187,15 +189,17 @@ def _paper_benchmarks(
     durability: Durability,
     place: Path | None,
     out: Path,
-    view: View,
+    view: BenchmarkProgress,
 ) -> list[dict[str, Any]]:
     """Run the Q/U paper's benchmarks, and return one result document per workload.  They are saved after each b."""
-    from qunfs.bench.harness.document import document, save
-    from qunfs.bench.paper_suite import FULL, QUICK, Comparison, Progress
+    from qunfs.bench.harness.result_format import document, save
+    from qunfs.bench.paper_suite import FULL, QUICK, PaperBenchmarkSuite, ProgressCallbacks
 
     plan = replace(QUICK if quick else FULL, skip_after_s=until - time.monotonic())
-    tell = Progress(view.step, view.progress, lambda one: view.progress(in_a_line(one)))
-    comparison = Comparison(replace(plan, through_fuse=None) if why_not else plan, durability.value, place, tell)
+    tell = ProgressCallbacks(view.step, view.progress, lambda one: view.progress(in_a_line(one)))
+    comparison = PaperBenchmarkSuite(
+        replace(plan, through_fuse=None) if why_not else plan, durability.value, place, tell
+    )
     documents = []
     for b in faults:
         comparison.level(b)
@@ -208,7 +212,7 @@ def _paper_benchmarks(
     return documents
 
 
-def _write_reports(documents: list[dict[str, Any]], out: Path, plots_in: Path, view: View) -> None:
+def _write_reports(documents: list[dict[str, Any]], out: Path, plots_in: Path, view: BenchmarkProgress) -> None:
     """Draw the plots, and write levels.md and report.html."""
     from qunfs.bench.harness.drawing import why_no_plots
     from qunfs.bench.report import level_plot

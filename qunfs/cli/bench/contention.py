@@ -15,7 +15,7 @@ from qunfs.cli.bench.options import (
     SecondsOption,
     WarmUpOption,
 )
-from qunfs.cli.bench.output import Figures, View, by_part, field, number, sink
+from qunfs.cli.bench.output import BenchmarkProgress, Figures, by_part, field, number, sink
 from qunfs.cli.options import Durability, DurabilityOption
 
 
@@ -45,14 +45,14 @@ def contention(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import document
     from qunfs.bench.harness.replicas import observed
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible, temporary_replicas
     from qunfs.bench.workloads.counters import contention as workload
 
     timing = Timing(seconds, warm_up, repeat, attempts)
-    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+    with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         records: list[dict[str, Any]] = []
         with (
             temporary_replicas(faults, durability.value, place, view.step, clients=workload.CLIENTS) as system,
@@ -71,7 +71,7 @@ def rows(records: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 def _paper(kind: str) -> "Any":
     def cell(one: Figures) -> str:
-        from qunfs.bench.report.paper import CONTENTION_US
+        from qunfs.bench.report.published_results import CONTENTION_US
 
         return number(CONTENTION_US[one["operation"]][kind].get(one["contending_clients"]) if one["b"] == 1 else None)
 

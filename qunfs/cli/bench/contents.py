@@ -15,7 +15,7 @@ from qunfs.cli.bench.options import (
     RepeatOption,
     chosen,
 )
-from qunfs.cli.bench.output import Figures, View, field, number, sink
+from qunfs.cli.bench.output import BenchmarkProgress, Figures, field, number, sink
 from qunfs.cli.options import Durability, DurabilityOption, mebibytes_option
 
 
@@ -68,7 +68,7 @@ def contents(
 
     Exit codes: 0 measured and the bytes are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.system import interruptible
     from qunfs.bench.workloads.contents import rounds
     from qunfs.bench.workloads.contents.round_context import Plan
@@ -78,7 +78,7 @@ def contents(
         names = [*names, "against"] if parts else ["against"]
     other = str(against.absolute()) if against else None
     plan = Plan(faults, durability.value, files, transactions, file_mib, stream_mib, other)
-    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+    with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         view.done(rounds.require_room(plan, names, place))
         records = rounds.measure(plan, names, repeat, place, view.step, view.progress)
         rows = [{**one, "baseline": baseline} for one, baseline in zip(records[::2], records[1::2], strict=True)]

@@ -24,7 +24,7 @@ from qunfs.cli.bench.options import (
     WarmUpOption,
     refuse_beside_cluster,
 )
-from qunfs.cli.bench.output import COMMON, Column, Figures, View, field, sink, spread
+from qunfs.cli.bench.output import COMMON, BenchmarkProgress, Column, Figures, field, sink, spread
 from qunfs.cli.options import Durability, DurabilityOption
 
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ def counter(
     ] = CounterOperation.INCREMENT,
     durability: DurabilityOption = Durability.ASYNC,
     processes: Annotated[
-        int, typer.Option(min=0, max=64, metavar="P", help="Client processes; 0: one for every 32 loops.")
+        int, typer.Option(min=0, max=64, metavar="P", help="Client processes; 0: one for every 32 clients.")
     ] = 0,
     details: Annotated[
         bool,
@@ -56,7 +56,7 @@ def counter(
     plot_to: PlotOption = None,
     counters: Annotated[
         int,
-        typer.Option(min=0, metavar="N", help="Counters that the loops share; 0: each loop has its own."),
+        typer.Option(min=0, metavar="N", help="Counters that the clients share; 0: each has its own."),
     ] = 0,
     pbft: Annotated[bool, typer.Option("--pbft", help="Alternate with the PBFT baseline under the same load.")] = False,
     cluster: ClusterOption = None,
@@ -83,7 +83,7 @@ def counter(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible
     from qunfs.bench.workloads.counters import ablation
@@ -104,7 +104,7 @@ def counter(
     variant = f"{counters} shared" if counters else "normal"
     loads = [Load(count, processes, operation.value, variant=variant, shared=counters) for count in clients]
     timing = Timing(seconds, warm_up, repeat, attempts)
-    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+    with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         records: list[dict[str, Any]] = []
         for b in faults:
             if details:
@@ -141,13 +141,13 @@ def _level(
     durability: Durability,
     timing: "Timing",
     place: PlaceOption,
-    view: "View",
+    view: "BenchmarkProgress",
     cluster: ClusterOption,
     client: ClientOption,
 ) -> list[dict[str, Any]]:
     """Measure all client counts on a cluster that tolerates ``b`` liars, alternating with PBFT if requested."""
-    from qunfs.bench.baselines.beside_pbft import in_turns
     from qunfs.bench.baselines.pbft.runner import temporary_group
+    from qunfs.bench.baselines.pbft_comparison import in_turns
     from qunfs.bench.harness.existing_cluster import existing_system
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.system import temporary_replicas
@@ -181,15 +181,15 @@ def _level_under_faults(
     durability: Durability,
     timing: "Timing",
     place: PlaceOption,
-    view: "View",
+    view: "BenchmarkProgress",
 ) -> list[dict[str, Any]]:
     """Measure all client counts on one cluster under each server fault in ``faults``, and return the results."""
     from qunfs.bench.harness.replicas import observed
-    from qunfs.bench.levels import trials, turns
+    from qunfs.bench.levels import fault_run_scheduler, trials
     from qunfs.bench.levels.faults import FaultInjector
     from qunfs.bench.system import temporary_replicas
 
-    named: dict[str, turns.Trial] = {
+    named: dict[str, fault_run_scheduler.Trial] = {
         f"{load.clients} at once": partial(trials.counters, load=load, timing=timing, tell=view.progress)
         for load in loads
     }
@@ -197,7 +197,7 @@ def _level_under_faults(
         temporary_replicas(b, durability.value, place, view.of(b), clients=16, t=t) as system,
         observed(system) as servers,
     ):
-        *_, records = turns.rounds([FaultInjector(system, servers)], faults, named, timing, view.step)
+        *_, records = fault_run_scheduler.rounds([FaultInjector(system, servers)], faults, named, timing, view.step)
     return records
 
 

@@ -16,7 +16,7 @@ from qunfs.cli.bench.options import (
     SecondsOption,
     WarmUpOption,
 )
-from qunfs.cli.bench.output import View, field, sink, spread, throughput
+from qunfs.cli.bench.output import BenchmarkProgress, field, sink, spread, throughput
 from qunfs.cli.options import Durability, DurabilityOption
 
 
@@ -45,22 +45,24 @@ def creates(
 
     Exit codes: 0 measured and the counts are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import document
     from qunfs.bench.harness.mounting import try_options, variants_of
     from qunfs.bench.harness.replicas import observed
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible, temporary_replicas
-    from qunfs.bench.workloads.metadata.creates import Creates
+    from qunfs.bench.workloads.metadata.creates import FileCreationBenchmark
     from qunfs.host.fuse_checks import require_fuse
 
     timing, variants = Timing(seconds, warm_up, repeat, attempts), variants_of(also or ())
     require_fuse()
-    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+    with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         records: list[dict[str, Any]] = []
         for b in faults:
             with temporary_replicas(b, durability.value, place, view.of(b)) as system, observed(system) as servers:
                 try_options(system, also or ())
-                records += Creates(system, servers, timing, view.of(b), view.progress).in_turns(variants, clients)
+                records += FileCreationBenchmark(system, servers, timing, view.of(b), view.progress).in_turns(
+                    variants, clients
+                )
         out.finish(document("creates", records), COLUMNS, view, plot_to)
 
 

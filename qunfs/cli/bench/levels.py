@@ -37,7 +37,7 @@ def faults_of(malevolent: Sequence[int], faulty: Sequence[int] | None, under: st
 
     Raises typer.BadParameter if the values of b and t do not fit each other or cannot tolerate those faults.
     """
-    from qunfs.bench.harness.document import DEAD, FAULTS, HEALTHY
+    from qunfs.bench.harness.result_format import DEAD, FAULTS, HEALTHY
 
     if not faulty_of(max(malevolent), faulty):
         raise typer.BadParameter(f"malevolent servers count as faulty: give -t {max(malevolent)} or more")

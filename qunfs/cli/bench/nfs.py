@@ -12,7 +12,7 @@ from qunfs.cli.bench.options import (
     PlotOption,
     RepeatOption,
 )
-from qunfs.cli.bench.output import Figures, View, by_part, field, kilobytes, number, sink
+from qunfs.cli.bench.output import BenchmarkProgress, Figures, by_part, field, kilobytes, number, sink
 from qunfs.cli.options import Durability, DurabilityOption
 
 
@@ -37,11 +37,11 @@ def nfs(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.system import interruptible, temporary_replicas
     from qunfs.bench.workloads.metadata import service
 
-    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+    with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         records: list[dict[str, Any]] = []
         for b in faults:
             with temporary_replicas(b, durability.value, place, view.of(b)) as system:
@@ -51,7 +51,7 @@ def nfs(
 
 
 def _paper_latency(one: Figures) -> str:
-    from qunfs.bench.report.paper import NFS_US
+    from qunfs.bench.report.published_results import NFS_US
 
     return number(NFS_US.get(one["operation"]) if one["b"] == 1 else None)
 

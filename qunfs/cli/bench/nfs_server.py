@@ -17,7 +17,7 @@ from qunfs.cli.bench.options import (
     SecondsOption,
     WarmUpOption,
 )
-from qunfs.cli.bench.output import Column, Figures, View, field, sink, throughput
+from qunfs.cli.bench.output import BenchmarkProgress, Column, Figures, field, sink, throughput
 from qunfs.cli.options import Durability, DurabilityOption
 
 
@@ -48,22 +48,24 @@ def nfs_server(
 
     Exit codes: 0 measured and all files are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import document
     from qunfs.bench.harness.replicas import observed
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible, temporary_replicas
-    from qunfs.bench.workloads.nfs_server.comparison import GANESHA, VARIANTS, Comparison
+    from qunfs.bench.workloads.nfs_server.comparison import GANESHA, VARIANTS, NfsServerBenchmark
     from qunfs.bench.workloads.nfs_server.launchers import why_not_ganesha
     from qunfs.host.fuse_checks import require_fuse
 
     timing, variants = Timing(seconds, warm_up, repeat, attempts), list(VARIANTS)
     require_fuse()
-    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+    with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         if remedy := why_not_ganesha():
             view.done(f"nfs-ganesha is left out: {remedy}")
             variants.remove(GANESHA)
         with temporary_replicas(faults, durability.value, place, view.step) as system, observed(system) as servers:
-            records = Comparison(system, servers, timing, files, view.step, view.progress).in_turns(variants, clients)
+            records = NfsServerBenchmark(system, servers, timing, files, view.step, view.progress).in_turns(
+                variants, clients
+            )
         out.finish(document("nfs-server", records), _columns(variants), view, plot_to, _side_by_side(records))
 
 

@@ -6,7 +6,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from qunfs.cli.output import ProgressLine, console, say
+from qunfs.compat.old_names import attributes_of
 from qunfs.protocol.model.errors import LocalError
+
+__getattr__ = attributes_of(__name__)
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -15,7 +18,7 @@ Figures = Mapping[str, Any]
 Column = tuple[str, Callable[[Figures], str]]
 
 
-class View:
+class BenchmarkProgress:
     """A progress display: a single updating line on a terminal, and otherwise one line per step."""
 
     def __init__(self) -> None:
@@ -43,14 +46,14 @@ class View:
         """Erase the progress line."""
         self._status.clear()
 
-    def __enter__(self) -> "View":
+    def __enter__(self) -> "BenchmarkProgress":
         return self
 
     def __exit__(self, *_: object) -> None:
         self._status.clear()
 
 
-class Sink:
+class ResultWriter:
     """The destination of a benchmark's results.  Create it with :func:`sink`, which checks the paths before any run."""
 
     def __init__(self, json_to: str | None) -> None:
@@ -65,7 +68,7 @@ class Sink:
         self,
         made: Figures,
         columns: Sequence[Column],
-        view: View,
+        view: BenchmarkProgress,
         plot_to: Path | None = None,
         rows: Sequence[Figures] | None = None,
     ) -> None:
@@ -80,7 +83,7 @@ class Sink:
 
     def only_json(self, made: Figures) -> None:
         """Write the result document as JSON to the file or stream given by --json, if any."""
-        from qunfs.bench.harness.document import as_text, save
+        from qunfs.bench.harness.result_format import as_text, save
 
         if self._json_to == "-":
             print(as_text(dict(made)), end="")
@@ -97,8 +100,8 @@ class Sink:
 
 
 @contextlib.contextmanager
-def sink(json_to: str | None, plot_to: Path | None = None) -> Iterator[Sink]:
-    """Check that the JSON file and plot directory are writable, and yield a :class:`Sink`.
+def sink(json_to: str | None, plot_to: Path | None = None) -> Iterator[ResultWriter]:
+    """Check that the JSON file and plot directory are writable, and yield a :class:`ResultWriter`.
 
     Raises LocalError if they are not.  If the block fails, a JSON file that was created here is removed.
     """
@@ -118,7 +121,7 @@ def sink(json_to: str | None, plot_to: Path | None = None) -> Iterator[Sink]:
         except OSError as error:
             raise LocalError(f"{json_to}: {error.strerror}; name another file") from error
     try:
-        yield Sink(json_to)
+        yield ResultWriter(json_to)
     except BaseException:
         if made is not None:
             made.unlink(missing_ok=True)

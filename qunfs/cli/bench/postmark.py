@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from qunfs.cli.bench import places
+from qunfs.cli.bench import target_options
 from qunfs.cli.bench.levels import FaultyOption, UnderOption, faults_of
 from qunfs.cli.bench.options import (
     ONE_FAULT,
@@ -23,12 +23,12 @@ from qunfs.cli.bench.options import (
     given_of,
     refuse_beside_cluster,
 )
-from qunfs.cli.bench.output import Figures, View, field, number, sink, throughput
+from qunfs.cli.bench.output import BenchmarkProgress, Figures, field, number, sink, throughput
 from qunfs.cli.options import Durability, DurabilityOption
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
-    from qunfs.bench.harness.targets import Target
+    from qunfs.bench.harness.targets import BenchmarkTarget
     from qunfs.bench.workloads.postmark.postmark import Progress
 
 FILES: Final = 5000
@@ -79,9 +79,9 @@ def postmark(
     json_to: JsonOption = None,
     plot_to: PlotOption = None,
     also: AlsoOption = None,
-    contents: places.ContentsOption = None,
-    delay: places.DelayOption = None,
-    rival: places.RivalOption = None,
+    contents: target_options.ContentsOption = None,
+    delay: target_options.DelayOption = None,
+    rival: target_options.RivalOption = None,
     cluster: ClusterOption = None,
     client: ClientOption = None,
     faulty: FaultyOption = None,
@@ -106,15 +106,20 @@ def postmark(
     _refuse_contradictions(context, plain, direct)
     refuse_beside_cluster(context)
     fault_names = faults_of(faults, faulty, under)
-    clusters = places.Clusters([durability], contents, delay, cluster, client, place, faulty, fault_names)
-    others = places.rivals_of(rival)
+    clusters = target_options.Clusters([durability], contents, delay, cluster, client, place, faulty, fault_names)
+    others = target_options.rivals_of(rival)
     if also and not floor:
         raise typer.BadParameter("--also adds a mount to those of --floor: give that too")
-    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.system import interruptible
 
     given = {"size": (files, transactions), "repeat": repeat, "attempts": attempts}
-    with interruptible(), sink(json_to, plot_to) as out, View() as view, places.rivals(others) as rivals:
+    with (
+        interruptible(),
+        sink(json_to, plot_to) as out,
+        BenchmarkProgress() as view,
+        target_options.rivals(others) as rivals,
+    ):
         if plain is not None:
             records = [_in_directory(plain, view, given)]
         else:
@@ -126,7 +131,7 @@ def postmark(
                     beside = floor and b == faults[0]
                     records += _through_fuse(b, clusters, rivals, view, given, timeout, nocto, beside, also or [])
         columns = [column for column in COLUMNS if not under or column[0] in ("where", "n", "transactions/s")]
-        out.finish(document("postmark", records), (*columns, *places.share_columns(records)), view, plot_to)
+        out.finish(document("postmark", records), (*columns, *target_options.share_columns(records)), view, plot_to)
 
 
 def _refuse_contradictions(context: typer.Context, plain: Path | None, direct: bool) -> None:
@@ -139,7 +144,9 @@ def _refuse_contradictions(context: typer.Context, plain: Path | None, direct: b
             raise typer.BadParameter(f"--direct uses no mount: leave out {flag}")
 
 
-def _direct(b: int, durability: Durability, place: Path | None, view: View, given: dict[str, Any]) -> dict[str, Any]:
+def _direct(
+    b: int, durability: Durability, place: Path | None, view: BenchmarkProgress, given: dict[str, Any]
+) -> dict[str, Any]:
     from qunfs.bench.system import temporary_replicas
     from qunfs.bench.workloads.metadata.service import direct_postmark
 
@@ -152,9 +159,9 @@ def _direct(b: int, durability: Durability, place: Path | None, view: View, give
 
 def _through_fuse(
     b: int,
-    clusters: places.Clusters,
-    rivals: "list[Target]",
-    view: View,
+    clusters: target_options.Clusters,
+    rivals: "list[BenchmarkTarget]",
+    view: BenchmarkProgress,
     given: dict[str, Any],
     timeout: float,
     nocto: bool,
@@ -180,8 +187,8 @@ def _through_fuse(
         variants = variants_of(also if floor else (), f"{options},nocto", NOCTO)
     else:
         variants = variants_of(also or ["nocto"] if floor else (), options)
-    places.check_options(variants)
-    with temporary_directory(clusters.place) as own, places.mounts(clusters, b, variants, view) as ours:
+    target_options.check_options(variants)
+    with temporary_directory(clusters.place) as own, target_options.mounts(clusters, b, variants, view) as ours:
         (scratch := own / "scratch").mkdir()
         beside = yardsticks(scratch, timeout) if floor else []
         records = in_turns(ours + beside + rivals, scratch, step=view.step, **given)
@@ -190,7 +197,7 @@ def _through_fuse(
     return records
 
 
-def _in_directory(directory: Path, view: View, given: dict[str, Any]) -> dict[str, Any]:
+def _in_directory(directory: Path, view: BenchmarkProgress, given: dict[str, Any]) -> dict[str, Any]:
     import tempfile
 
     from qunfs.bench.workloads.postmark import mounted
@@ -204,7 +211,7 @@ def _in_directory(directory: Path, view: View, given: dict[str, Any]) -> dict[st
     return {**one, "directory": str(directory)}
 
 
-def show(view: View, progress: "Progress") -> None:
+def show(view: BenchmarkProgress, progress: "Progress") -> None:
     """Show PostMark's current phase and progress."""
     done = f" {progress.share:.0%}" if progress.share is not None else ""
     view.progress(f"PostMark: {progress.phase}{done}, {progress.seconds:.0f} s")

@@ -15,7 +15,7 @@ from qunfs.cli.bench.options import (
     SecondsOption,
     WarmUpOption,
 )
-from qunfs.cli.bench.output import View, field, sink, throughput
+from qunfs.cli.bench.output import BenchmarkProgress, field, sink, throughput
 from qunfs.cli.options import Durability, DurabilityOption
 
 _START_S: Final = 0.5
@@ -59,8 +59,8 @@ def registers(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import document
     from qunfs.bench.harness.replicas import observed
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible, temporary_replicas
     from qunfs.bench.workloads.counters.counter import tell_of
@@ -69,7 +69,7 @@ def registers(
     timing = Timing(seconds, warm_up, repeat, attempts)
     planned = {f: list(loads(f, clients)) for f in faults}
     count = sum(map(len, planned.values()))
-    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+    with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         view.done(f"{count} measurements, about {count * (_START_S + repeat * (seconds + warm_up)) / 60:.1f} min")
         records = []
         for f, of_level in planned.items():

@@ -35,8 +35,8 @@ def report(
 
     Exit codes: 0 made, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import read, read_all
     from qunfs.bench.harness.drawing import why_no_plots
+    from qunfs.bench.harness.result_format import read, read_all
     from qunfs.bench.report.conclusions import uncompiled
     from qunfs.bench.report.html_page import page_of
     from qunfs.bench.system import interruptible
@@ -72,7 +72,7 @@ def _read_validated(path: Path) -> dict[str, Any]:
 
     Rendering is the only full check, because only a workload's plots know which fields they need.
     """
-    from qunfs.bench.harness.document import read
+    from qunfs.bench.harness.result_format import read
     from qunfs.bench.report.html_page import page_of
 
     made = read(path)

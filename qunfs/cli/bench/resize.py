@@ -5,7 +5,7 @@ from typing import Annotated, Final
 import typer
 
 from qunfs.cli.bench.options import FAULTS_MAX, JsonOption, OneLevelOption, PlaceOption, RepeatOption
-from qunfs.cli.bench.output import View, field, sink
+from qunfs.cli.bench.output import BenchmarkProgress, field, sink
 from qunfs.cli.bench.snapshot import FILES_MAX
 from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability, DurabilityOption
@@ -37,7 +37,7 @@ def resize(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.system import interruptible, temporary_replicas
     from qunfs.bench.workloads.postmark.postmark import find_program
     from qunfs.bench.workloads.resize.rounds import one_round, record_of
@@ -47,7 +47,7 @@ def resize(
         raise typer.BadParameter(f"the cluster begins with b={faults}: give another level with --to")
     require_fuse()
     find_program()
-    with interruptible(), sink(json_to) as out, View() as view:
+    with interruptible(), sink(json_to) as out, BenchmarkProgress() as view:
         runs = []
         for number in range(repeat):
             if repeat > 1:

@@ -5,7 +5,7 @@ from typing import Annotated, Final
 import typer
 
 from qunfs.cli.bench.options import JsonOption, OneLevelOption, PlaceOption, SecondsOption
-from qunfs.cli.bench.output import View, field, sink
+from qunfs.cli.bench.output import BenchmarkProgress, field, sink
 from qunfs.cli.options import Durability, DurabilityOption
 
 FILES_MAX: Final = 100_000_000
@@ -41,14 +41,14 @@ def room(
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.base import garbage_collection
-    from qunfs.bench.harness.document import document
     from qunfs.bench.harness.replicas import observed
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.room.files import holding_client
     from qunfs.bench.room.run import TIMES, FootprintBenchmark
     from qunfs.bench.system import interruptible, temporary_replicas
 
     garbage_collection.collect_rarely()
-    with interruptible(), sink(json_to) as out, View() as view:
+    with interruptible(), sink(json_to) as out, BenchmarkProgress() as view:
         made = temporary_replicas(faults, durability.value, place, view.step, times=TIMES)
         with made as system, observed(system, holding_client(system.cluster)) as servers:
             steps = FootprintBenchmark(system, servers, view.step, view.progress)

@@ -18,14 +18,17 @@ from qunfs.cli.bench.options import (
     WarmUpOption,
     numbers,
 )
-from qunfs.cli.bench.output import View, by_part, field, kilobytes, sink, throughput
+from qunfs.cli.bench.output import BenchmarkProgress, by_part, field, kilobytes, sink, throughput
 from qunfs.cli.options import Durability, DurabilityOption
+from qunfs.compat.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
 
 SIZE_MAX: Final = 10_000_000
 OWN_SIZES: Final = Numbers()
 
 
-class What(StrEnum):
+class ScaledQuantity(StrEnum):
     """The quantity that the benchmark scales."""
 
     NAMES = "names"
@@ -40,7 +43,7 @@ def _sizes(text: str) -> Numbers:
 
 def scale(
     what: Annotated[
-        list[What] | None,
+        list[ScaledQuantity] | None,
         typer.Option("--what", help="Quantity to scale; by default all, in turn."),
     ] = None,
     sizes: Annotated[
@@ -71,16 +74,16 @@ def scale(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible
     from qunfs.bench.workloads.scale import scale as workload
 
-    chosen = what or list(What)
+    chosen = what or list(ScaledQuantity)
     if sizes and len(chosen) > 1:
         raise typer.BadParameter("--sizes applies to one quantity: choose it with --what")
     timing = Timing(seconds, warm_up, repeat, attempts)
-    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+    with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         records: list[dict[str, Any]] = []
         for one in chosen:
             for size in workload.sizes_of(one.value, sizes):
@@ -90,7 +93,14 @@ def scale(
 
 
 def _measure(
-    what: What, size: int, b: int, count: int, timing: Any, durability: Durability, place: PlaceOption, view: View
+    what: ScaledQuantity,
+    size: int,
+    b: int,
+    count: int,
+    timing: Any,
+    durability: Durability,
+    place: PlaceOption,
+    view: BenchmarkProgress,
 ) -> dict[str, Any]:
     """Measure one size on a new cluster, so that earlier sizes do not affect the result."""
     from qunfs.bench.harness.replicas import observed
@@ -99,7 +109,7 @@ def _measure(
 
     with temporary_replicas(b, durability.value, place, view.of(b), clients=16) as system:
         view.step(f"{size} {what}")
-        if what is What.NAMES:
+        if what is ScaledQuantity.NAMES:
             return workload.names(system, size, count, timing, view.progress)
         with observed(system) as servers:
             return workload.loops(system, servers, what.value, size, timing, view.progress)

@@ -5,7 +5,7 @@ from typing import Annotated, Final
 import typer
 
 from qunfs.cli.bench.options import JsonOption, OneLevelOption, PlaceOption, RepeatOption
-from qunfs.cli.bench.output import View, field, sink
+from qunfs.cli.bench.output import BenchmarkProgress, field, sink
 from qunfs.cli.options import Durability, DurabilityOption
 
 FILES_MAX: Final = 100_000_000
@@ -31,14 +31,14 @@ def snapshot(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.system import interruptible, temporary_replicas
     from qunfs.bench.workloads.snapshots.rounds import SnapshotBenchmark
     from qunfs.host.fuse_checks import require_fuse
 
     if postmark:
         require_fuse()
-    with interruptible(), sink(json_to) as out, View() as view:
+    with interruptible(), sink(json_to) as out, BenchmarkProgress() as view:
         with temporary_replicas(faults, durability.value, place, view.step, contents="replicated") as system:
             one = SnapshotBenchmark(system, view.step).measure(files, repeat, postmark)
         out.finish(document("snapshot", [one]), COLUMNS, view, rows=one["snapshot"])

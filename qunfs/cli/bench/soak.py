@@ -5,7 +5,7 @@ from typing import Annotated, Final
 import typer
 
 from qunfs.cli.bench.options import JsonOption, OneLevelOption, PlaceOption, PlotOption
-from qunfs.cli.bench.output import View, field, sink
+from qunfs.cli.bench.output import BenchmarkProgress, field, sink
 from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability, DurabilityOption, duration_option
 from qunfs.cli.output import say
@@ -53,8 +53,8 @@ def soak(
     Exit codes: 0 measured and the files are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.servers import start_upkeep
-    from qunfs.bench.harness.document import document
     from qunfs.bench.harness.replicas import observed
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.soak.run import Soak, shortened_timers
     from qunfs.bench.system import Interrupted, interruptible, mount, temporary_replicas
     from qunfs.cluster.times import parse_times
@@ -64,7 +64,7 @@ def soak(
     require_fuse()
     cut_short: BaseException | None = None
     with interruptible():
-        with sink(json_to, plot_to) as out, View() as view:
+        with sink(json_to, plot_to) as out, BenchmarkProgress() as view:
             made = temporary_replicas(faults, durability.value, place, view.step, contents=contents.value, times=chosen)
             with made as system, observed(system) as servers:
                 if (why_not := start_upkeep(system.cluster)) is not None:

@@ -11,7 +11,7 @@ from qunfs.cli.bench.options import (
     PlotOption,
     RepeatOption,
 )
-from qunfs.cli.bench.output import View, by_part, field, kilobytes, sink
+from qunfs.cli.bench.output import BenchmarkProgress, by_part, field, kilobytes, sink
 from qunfs.cli.options import Durability, DurabilityOption
 
 VARIANTS: Final = ("object sync", "inline repair")
@@ -40,17 +40,17 @@ def sync(
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import document
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible, temporary_replicas
-    from qunfs.bench.workloads.counters import syncing
+    from qunfs.bench.workloads.counters import catch_up_cost
 
-    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+    with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         records: list[dict[str, Any]] = []
         for variant in VARIANTS:
             with temporary_replicas(faults, durability.value, place, view.step) as system:
                 view.step(variant)
-                records.append(syncing.measure(system, variant, count, Timing(0, 0, repeat), view.progress))
+                records.append(catch_up_cost.measure(system, variant, count, Timing(0, 0, repeat), view.progress))
         out.finish(document("sync", records), COLUMNS, view, plot_to, by_part(records))
 
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from qunfs.cli.bench import places
+from qunfs.cli.bench import target_options
 from qunfs.cli.bench.levels import FaultyOption, UnderOption, faults_of
 from qunfs.cli.bench.options import (
     FILES_MAX,
@@ -27,13 +27,13 @@ from qunfs.cli.bench.options import (
     given_of,
     refuse_beside_cluster,
 )
-from qunfs.cli.bench.output import Figures, View, field, number, sink
-from qunfs.cli.bench.places import OF_ASYNC as OF_ASYNC
+from qunfs.cli.bench.output import BenchmarkProgress, Figures, field, number, sink
+from qunfs.cli.bench.target_options import OF_ASYNC as OF_ASYNC
 from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability
 
 if TYPE_CHECKING:
-    from qunfs.bench.workloads.work.reading import Reader, ReadingJob
+    from qunfs.bench.workloads.work.reading import ReaderMount, ReadingJob
 
 
 def work(
@@ -58,9 +58,9 @@ def work(
     transactions: Annotated[
         int, typer.Option(min=10, max=FILES_MAX, metavar="N", help="PostMark transactions.")
     ] = 3000,
-    contents: places.ContentsOption = None,
-    delay: places.DelayOption = None,
-    rival: places.RivalOption = None,
+    contents: target_options.ContentsOption = None,
+    delay: target_options.DelayOption = None,
+    rival: target_options.RivalOption = None,
     cluster: ClusterOption = None,
     client: ClientOption = None,
     faulty: FaultyOption = None,
@@ -107,18 +107,21 @@ def work(
 
     Exit codes: 0 measured and the results are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.document import document
     from qunfs.bench.harness.mounting import variants_of
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.harness.targets import name_of, yardsticks
     from qunfs.bench.system import interruptible, temporary_directory
     from qunfs.bench.workloads.work.line import require_root
-    from qunfs.bench.workloads.work.reading import Reader, ReadingJob, read_in_turns
+    from qunfs.bench.workloads.work.reading import ReaderMount, ReadingJob, read_in_turns
     from qunfs.bench.workloads.work.runner import in_turns
-    from qunfs.bench.workloads.work.steps import NAMES, ON_REQUEST, Job, steps_for
+    from qunfs.bench.workloads.work.steps import NAMES, ON_REQUEST, CommandWorkload, steps_for
     from qunfs.host.fuse_checks import require_fuse
 
-    others = places.rivals_of(rival)
-    commands, pids = places.by_rival("--rival-mount", rival_mount, others), places.pids_of(rival_pids, others)
+    others = target_options.rivals_of(rival)
+    commands, pids = (
+        target_options.by_rival("--rival-mount", rival_mount, others),
+        target_options.pids_of(rival_pids, others),
+    )
     _check_reading(context, reading, others, commands)
     names = chosen(steps, (*NAMES, *(step.name for step in ON_REQUEST)), "step") if steps else NAMES
     if "rm-all" in names and (cold := [step.name for step in steps_for(names) if step.cold]):
@@ -127,33 +130,33 @@ def work(
         raise typer.BadParameter(f"{flags[0]} is for the step postmark: name it in --steps")
     refuse_beside_cluster(context)
     fault_names = faults_of(faults, faulty, under)
-    clusters = places.Clusters(durability, contents, delay, cluster, client, place, faulty, fault_names)
+    clusters = target_options.Clusters(durability, contents, delay, cluster, client, place, faulty, fault_names)
     variants = variants_of(also or (), f"attr_timeout={timeout},entry_timeout={timeout}")
-    places.check_options(variants)
+    target_options.check_options(variants)
     if reading and delay:
         require_root()
     require_fuse()
-    with interruptible(), sink(json_to, plot_to) as out, View() as view:
+    with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         records: list[dict[str, Any]] = []
-        with places.rivals(others, pids) as rivals, temporary_directory(place) as scratch:
+        with target_options.rivals(others, pids) as rivals, temporary_directory(place) as scratch:
             view.step("generating the tree and the expected results")
             if reading:
                 tree = ReadingJob(scratch / "source", entries, seed)
-                theirs = [Reader(one, commands[name]) for name, one in zip(others, rivals, strict=True)]
+                theirs = [ReaderMount(one, commands[name]) for name, one in zip(others, rivals, strict=True)]
                 for one in rivals:
                     tree.write(one.root)
                 for b in faults:
                     with _readers(tree, clusters, b, variants, theirs, view) as readers:
                         records += read_in_turns(tree, readers, repeat, attempts, view.step, view.progress)
             else:
-                job = Job(scratch / "source", names, entries, seed, (files, transactions))
+                job = CommandWorkload(scratch / "source", names, entries, seed, (files, transactions))
                 beside = yardsticks(scratch, timeout) + rivals
                 for b in faults:
-                    with places.mounts(clusters, b, variants, view, with_waits=True) as ours:
+                    with target_options.mounts(clusters, b, variants, view, with_waits=True) as ours:
                         records += in_turns(job, ours + beside, repeat, attempts, view.step, view.progress)
         records = [{**one, "kernel_timeout_s": timeout} for one in records]
         rows = [{**row, "where": name_of(one)} for one in records for row in _rows(one)]
-        columns = (*(_READING_COLUMNS if reading else COLUMNS), *places.share_columns(records))
+        columns = (*(_READING_COLUMNS if reading else COLUMNS), *target_options.share_columns(records))
         out.finish(document("work", records), columns, view, plot_to, rows)
 
 
@@ -171,13 +174,13 @@ def _check_reading(context: typer.Context, reading: bool, rivals: Collection[str
 @contextlib.contextmanager
 def _readers(
     job: "ReadingJob",
-    clusters: places.Clusters,
+    clusters: target_options.Clusters,
     b: int,
     variants: Mapping[str, str],
-    rivals: "Sequence[Reader]",
-    view: View,
-) -> "Iterator[list[Reader]]":
-    """Start the clusters and simulated network delays, and yield a ``Reader`` for each file system and delay.
+    rivals: "Sequence[ReaderMount]",
+    view: BenchmarkProgress,
+) -> "Iterator[list[ReaderMount]]":
+    """Start the clusters and simulated network delays, and yield a ``ReaderMount`` for each file system and delay.
 
     Raises LocalError.
     """

@@ -35,7 +35,7 @@ _CLIENTS_KEPT: Final = 16_384
 Job = Callable[[], Awaitable[None]]
 
 
-class State(Enum):
+class MonitoringState(Enum):
     """The server's knowledge of a client's locks.  See "States of a client" in docs/internals/nfs-locks.md."""
 
     UNKNOWN = auto()
@@ -46,12 +46,12 @@ class State(Enum):
 
 
 @dataclass(eq=False, slots=True)
-class Client:
+class MonitoredClient:
     """The monitoring state of one client at one server address."""
 
     link: AddressPair
     boot: BootId = field(default_factory=BootId)
-    state: State = State.UNKNOWN
+    state: MonitoringState = MonitoringState.UNKNOWN
     settled: trio.Event = field(default_factory=trio.Event)
     seen_at: float = -math.inf
     reclaims: int = 0
@@ -73,7 +73,7 @@ class Client:
 
         A running check of its locks is invalidated, because it may have missed reclaims.
         """
-        self.state, self.is_suspect, self.doubted = State.UNKNOWN, True, {}
+        self.state, self.is_suspect, self.doubted = MonitoringState.UNKNOWN, True, {}
 
     def reclaimed(self, lock: Lock) -> None:
         self.reclaims += 1
@@ -81,7 +81,7 @@ class Client:
             self.doubted[lock.obj] = left
 
 
-class Monitor:
+class StatusMonitor:
     """The state machine that probes NFS clients for reboots, and asks them to reclaim their locks.
 
     ``start`` runs a job in the background.
@@ -95,7 +95,7 @@ class Monitor:
         is_reclaiming: Callable[[AddressPair], bool],
     ) -> None:
         self._listed, self._callbacks, self._start, self._is_reclaiming = listed, callbacks, start, is_reclaiming
-        self._clients: dict[Address, dict[AddressPair, Client]] = {}
+        self._clients: dict[Address, dict[AddressPair, MonitoredClient]] = {}
         self.locals: Final[set[Address | None]] = set()
         """The server addresses that clients have used."""
         self.opens_at: Callable[[Address], float] = lambda _: -math.inf
@@ -103,17 +103,17 @@ class Monitor:
             client = self.client(link)
             client.boot, client.is_unaware = boot, True
 
-    def client(self, link: AddressPair) -> Client:
+    def client(self, link: AddressPair) -> MonitoredClient:
         known = self._clients.setdefault(link.address, {})
         if link not in known:
-            known[link] = Client(link)
+            known[link] = MonitoredClient(link)
             self.locals.add(link.local)
         return known[link]
 
-    def at(self, address: Address) -> list[Client]:
+    def at(self, address: Address) -> list[MonitoredClient]:
         return list(self._clients.get(address, {}).values())
 
-    def clients(self) -> list[Client]:
+    def clients(self) -> list[MonitoredClient]:
         return [client for known in self._clients.values() for client in known.values()]
 
     def prune(self) -> None:
@@ -127,7 +127,7 @@ class Monitor:
         is_here = link.local is None or self._callbacks.has_address(link.local)
         return is_here and self.opens_at(link.local or link.address) <= trio.current_time()
 
-    async def probe(self, client: Client, patience_s: float = math.inf) -> tuple[int | None, int | None]:
+    async def probe(self, client: MonitoredClient, patience_s: float = math.inf) -> tuple[int | None, int | None]:
         """Return a client's NSM state number and its lockd's port, each None if there is no reply.
 
         If either has changed, a client that may hold locks is marked as suspected of a reboot.
@@ -153,36 +153,38 @@ class Monitor:
         client.is_suspect = client.link in self._listed.boots and (client.is_suspect or has_changed)
         return state, port
 
-    def notify(self, client: Client) -> trio.Event:
+    def notify(self, client: MonitoredClient) -> trio.Event:
         """Start asking a client to reclaim its locks.  Return an event that is set when that has finished."""
-        if client.state is not State.NOTIFYING:
-            client.state, client.settled = State.NOTIFYING, trio.Event()
+        if client.state is not MonitoringState.NOTIFYING:
+            client.state, client.settled = MonitoringState.NOTIFYING, trio.Event()
             self._start(partial(self._settle, client, client.settled))
         return client.settled
 
-    async def _settle(self, client: Client, settled: trio.Event) -> None:
+    async def _settle(self, client: MonitoredClient, settled: trio.Event) -> None:
         is_listed = client.link in self._listed.boots
         number, port = await self.probe(client, math.inf if is_listed or client.boot.state else UNREACHABLE_S)
         if number is not None and await self._send_notify(client.link):
             await self._await_reclaims(client, RECLAIM_S)
-            state = State.MONITORED
+            state = MonitoringState.MONITORED
         else:
             may_have_locks = port != NO_LOCKD if is_listed else bool(port) and not client.needs_no_monitor
-            state = State.UNREACHABLE if may_have_locks else State.LOCKLESS
-        if client.state is State.NOTIFYING and client.settled is settled:
+            state = MonitoringState.UNREACHABLE if may_have_locks else MonitoringState.LOCKLESS
+        if client.state is MonitoringState.NOTIFYING and client.settled is settled:
             client.state = state
-            client.is_unaware &= state is State.UNREACHABLE
+            client.is_unaware &= state is MonitoringState.UNREACHABLE
             client.is_cut_off &= client.is_unaware
         # Otherwise a call that expired while it waited for this would trigger another SM_NOTIFY when it is resent.
         client.seen_at = trio.current_time()
         settled.set()
 
-    async def check_contact(self, client: Client) -> None:
+    async def check_contact(self, client: MonitoredClient) -> None:
         """Mark a client as unknown and cut off if its rpc.statd is silent at the end of the grace period."""
         if await self._callbacks.state_of(client.link) is None:
-            client.state, client.is_unaware, client.is_cut_off = State.UNKNOWN, True, True
+            client.state, client.is_unaware, client.is_cut_off = MonitoringState.UNKNOWN, True, True
 
-    def review(self, client: Client, lost: list[Lock], held: list[Lock], end: Callable[[list[Lock]], None]) -> None:
+    def review(
+        self, client: MonitoredClient, lost: list[Lock], held: list[Lock], end: Callable[[list[Lock]], None]
+    ) -> None:
         """Start asking a client to reclaim its locks, and call ``end`` with the ranges that it no longer holds."""
         if lost or held:
             for lock in (*lost, *held):
@@ -191,7 +193,9 @@ class Monitor:
             self._start(partial(self._review, client, lost, bool(held), end))
         client.is_suspect = False
 
-    async def _review(self, client: Client, lost: list[Lock], holds: bool, end: Callable[[list[Lock]], None]) -> None:
+    async def _review(
+        self, client: MonitoredClient, lost: list[Lock], holds: bool, end: Callable[[list[Lock]], None]
+    ) -> None:
         number, port = await self.probe(client)
         is_told = number is not None and await self._send_notify(client.link)
         if is_told:
@@ -203,7 +207,7 @@ class Monitor:
             gaps = lost if port == NO_LOCKD and not is_told else []
         if gaps:
             log.info("%s no longer knows of some locks, as after a reboot: they are released", client.link.address)
-            client.state = State.UNKNOWN
+            client.state = MonitoringState.UNKNOWN
             end(gaps)
         client.doubted, client.next_review = {}, trio.current_time() + REVIEW_S
 
@@ -212,7 +216,7 @@ class Monitor:
         self._listed.renew_state()
         return await self._callbacks.restarted(link, self._listed.state)
 
-    async def _await_reclaims(self, client: Client, quiet_s: float) -> None:
+    async def _await_reclaims(self, client: MonitoredClient, quiet_s: float) -> None:
         """Wait until no reclaim has arrived for ``quiet_s``, or for RECLAIM_S if no lock is in doubt.
 
         Sleeps are counted instead of elapsed time, because this process may be suspended.

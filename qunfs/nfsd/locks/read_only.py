@@ -5,7 +5,7 @@ from typing import Final
 
 import trio
 
-from qunfs.nfsd.access import Access
+from qunfs.nfsd.access import ExportChecker
 from qunfs.nfsd.locks import wire
 from qunfs.nfsd.locks.callbacks import Callbacks
 from qunfs.nfsd.locks.owners import AddressPair
@@ -19,7 +19,7 @@ _RESULT_TIMEOUT_S: Final = 2.0
 """Timeout for sending a _RES callback.  It is short because the call holds a server slot, and clients retry."""
 
 
-def read_only_locks(access: Access, callbacks: Callbacks) -> Program:
+def read_only_locks(access: ExportChecker, callbacks: Callbacks) -> Program:
     """Return the lock program for a server whose exports are all read-only."""
 
     async def lock(number: int, call: RpcCall) -> bytes:

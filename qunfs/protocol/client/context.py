@@ -7,16 +7,15 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from qunfs.protocol.client.history_cache import HistoryCache
-from qunfs.protocol.client.passes import Passes
+from qunfs.protocol.client.lease_exemptions import Passes
 from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase, QuorumRpc
 from qunfs.protocol.client.repair_plan import Identity, Planner
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.model.messages import (
-    AskNews,
-    Hold,
-    NewsReply,
+    ChangeFeedReply,
+    ChangeFeedRequest,
     Query,
     QueryReply,
     Reply,
@@ -26,6 +25,7 @@ from qunfs.protocol.model.messages import (
     StatusReply,
     Sync,
     SyncReply,
+    UpdatePauseRequest,
 )
 from qunfs.protocol.model.operation import Call, Registry
 from qunfs.protocol.model.quorum import QuorumSystem
@@ -135,14 +135,14 @@ class ClientContext:
 
 # ---- requests to a single server that need no quorum, such as for its status or its list of objects
 
-Question = Query | Roll | StatusQuery | AskNews | Hold | Sync
+Question = Query | Roll | StatusQuery | ChangeFeedRequest | UpdatePauseRequest | Sync
 
 _REPLIES: Final[dict[type[Any], type[Any]]] = {
     Query: QueryReply,
     Roll: RollReply,
     StatusQuery: StatusReply,
-    AskNews: NewsReply,
-    Hold: StatusReply,
+    ChangeFeedRequest: ChangeFeedReply,
+    UpdatePauseRequest: StatusReply,
     Sync: SyncReply,
 }
 

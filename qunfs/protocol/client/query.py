@@ -5,8 +5,8 @@ again.
 """
 
 from qunfs.protocol.client.context import ClientContext, Leave, Queue, Running
-from qunfs.protocol.client.flushes import Flush
-from qunfs.protocol.client.passes import Moment, View
+from qunfs.protocol.client.lease_exemptions import DualClockReading, View
+from qunfs.protocol.client.lease_flushes import LeaseFlushWait
 from qunfs.protocol.client.query_attempts import fetch_all, item_of, require_answers
 from qunfs.protocol.client.query_round import Item
 from qunfs.protocol.model.lease import leases_in, object_of
@@ -19,12 +19,12 @@ def fetch(context: ClientContext, calls: list[Call]) -> Running:
     Raises LocalError for a method that is not registered, and OperationRefused.
     """
     context.counters["queries"] += len(calls)
-    items: list[Item] = yield from _current(context, calls, Moment(context.now(), context.wall_ns()))
+    items: list[Item] = yield from _current(context, calls, DualClockReading(context.now(), context.wall_ns()))
     require_answers(items)
     return [item.answer() for item in items]
 
 
-def _current(context: ClientContext, calls: list[Call], began: Moment) -> Running:
+def _current(context: ClientContext, calls: list[Call], began: DualClockReading) -> Running:
     """Run queries, and return results that reflect every update that any client had acknowledged at ``began``.
 
     One round of waiting for lease holders is enough: an object is delegated to a new holder only when the previous one
@@ -39,7 +39,7 @@ def _current(context: ClientContext, calls: list[Call], began: Moment) -> Runnin
         # queries reuse the outcome (a read pass).
         yield Queue((-object_of(lease),))
         if not reading.covers(lease, began, reading.count):
-            yield from Flush(context, calls[0].credentials, lease).wait()
+            yield from LeaseFlushWait(context, calls[0].credentials, lease).wait()
         yield Leave()
     if leases:
         again = [place for place, item in enumerate(items) if not_covered(context, item.leases, began, count)]
@@ -55,7 +55,7 @@ def _current(context: ClientContext, calls: list[Call], began: Moment) -> Runnin
     return items
 
 
-def not_covered(context: ClientContext, named: bytes, began: Moment, count: int) -> list[bytes]:
+def not_covered(context: ClientContext, named: bytes, began: DualClockReading, count: int) -> list[bytes]:
     """Return the leases in ``named`` whose holders the query must wait for, because no read pass exempts it."""
     if not named or context.passes.view is View.REPLICAS:
         return []

@@ -3,13 +3,13 @@
 from typing import Final
 
 from qunfs.protocol.client.context import ClientContext, Leave, Queue, Running, ids_and_types
-from qunfs.protocol.client.gone import find_gone, outcome_on_removed
 from qunfs.protocol.client.query_round import Item, QueryRound
 from qunfs.protocol.client.query_rule import Agreed
+from qunfs.protocol.client.removal_check import find_gone, outcome_on_removed
 from qunfs.protocol.client.repair import repair
 from qunfs.protocol.model.errors import LocalError, Moved, OperationRefused, WrongType
 from qunfs.protocol.model.operation import Call, Code, Operation
-from qunfs.protocol.model.protocols import version_in
+from qunfs.protocol.model.protocol_numbers import version_in
 
 _QUICK_RETRIES: Final = 2
 """Number of query retries without backoff.

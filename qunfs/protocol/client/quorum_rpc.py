@@ -14,7 +14,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, Final
 
-from qunfs.protocol.client.lateness import Lateness
+from qunfs.protocol.client.delay_budget import Lateness
 from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.history import ReplicaHistory

@@ -5,7 +5,7 @@ from typing import Final
 
 from qunfs.protocol.client.context import ClientContext, Running
 from qunfs.protocol.client.history_read import Reading
-from qunfs.protocol.client.passes import Moment
+from qunfs.protocol.client.lease_exemptions import DualClockReading
 from qunfs.protocol.client.query import not_covered
 from qunfs.protocol.client.query_attempts import ask_replicas
 from qunfs.protocol.model.errors import Moved
@@ -14,7 +14,7 @@ from qunfs.protocol.model.messages import QueryItem, QueryReply
 from qunfs.protocol.model.operation import Call, Code
 
 
-class KeptAnswer:
+class CachedAnswer:
     """A cached answer to a query on one object, which the caller keeps.  ``value`` is the answer at ``version``."""
 
     def __init__(
@@ -27,12 +27,12 @@ class KeptAnswer:
         self.leases: Final = leases
 
 
-def recheck(context: ClientContext, kept: Sequence[KeptAnswer]) -> Running:
+def recheck(context: ClientContext, kept: Sequence[CachedAnswer]) -> Running:
     """Revalidate cached answers.  Their objects must share a preferred quorum and fit into one message.
 
     Return the current answers, and the objects whose answers may lack updates that a lease holder has queued.
     """
-    began, count = Moment(context.now(), context.wall_ns()), context.passes.reading.count
+    began, count = DualClockReading(context.now(), context.wall_ns()), context.passes.reading.count
     known = [one for one in kept if one.version is not None]
     unchanged: set[int] = set()
     if known:
@@ -44,7 +44,7 @@ def recheck(context: ClientContext, kept: Sequence[KeptAnswer]) -> Running:
             unchanged = set()
     present = [one for one in kept if one.obj in unchanged]
     items = yield from ask_replicas(context, [one.call for one in kept if one.obj not in unchanged])
-    present += [KeptAnswer(item.call, item.version, item.result.answer, item.leases) for item in items]
+    present += [CachedAnswer(item.call, item.version, item.result.answer, item.leases) for item in items]
     return present, {one.obj for one in present if not_covered(context, one.leases, began, count)}
 
 
@@ -54,7 +54,7 @@ class _VersionCheck(Reading):
     Replicas run no method, and do not resend histories that the client has cached.
     """
 
-    def __init__(self, context: ClientContext, known: list[KeptAnswer]) -> None:
+    def __init__(self, context: ClientContext, known: list[CachedAnswer]) -> None:
         most = context.limits.objects_per_operation_max
         self._groups = [known[start : start + most] for start in range(0, len(known), most)]
         self._quorums = context.quorums

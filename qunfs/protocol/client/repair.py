@@ -4,9 +4,9 @@ from typing import Final
 
 from qunfs.protocol.client.contention import lost, take_turn
 from qunfs.protocol.client.context import ClientContext, Pause, Running
-from qunfs.protocol.client.gone import NONE_GONE, find_gone
 from qunfs.protocol.client.history_read import Reading
 from qunfs.protocol.client.quorum_rpc import MatchingReplies
+from qunfs.protocol.client.removal_check import NONE_GONE, find_gone
 from qunfs.protocol.client.repair_plan import Inline, NeedObjects, Plan, Ready, Repair, Stuck
 from qunfs.protocol.client.update_round import UpdateRound, adopt, send
 from qunfs.protocol.model.history import Kind

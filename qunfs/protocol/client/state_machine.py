@@ -11,18 +11,18 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Question, Queue, Running, ask
-from qunfs.protocol.client.flushes import Flush
-from qunfs.protocol.client.group import Group, as_member, update_together
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT, HistoryCache
 from qunfs.protocol.client.holder_timeout import WAIT_S
-from qunfs.protocol.client.passes import View
+from qunfs.protocol.client.lease_exemptions import View
+from qunfs.protocol.client.lease_flushes import LeaseFlushWait
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.quorum_rpc import Phase, QuorumRpc
-from qunfs.protocol.client.recheck import KeptAnswer, recheck
+from qunfs.protocol.client.recheck import CachedAnswer, recheck
 from qunfs.protocol.client.repair_plan import Identity, Planner
 from qunfs.protocol.client.server_choice import Trust
-from qunfs.protocol.client.server_lives import Renewals
+from qunfs.protocol.client.server_incarnations import Renewals
 from qunfs.protocol.client.update import update
+from qunfs.protocol.client.update_batching import Group, as_member, update_together
 from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.errors import MalformedMessage, Moved, OperationRefused, QunfsError
 from qunfs.protocol.model.evidence import Finding
@@ -146,13 +146,13 @@ class Client:
         """Start queries and return a ticket.  The completion's result is a list with an Answer for each call."""
         return self._submit(fetch(self._context, list(calls)), now)
 
-    def submit_recheck(self, kept: Sequence[KeptAnswer], now: float) -> int:
+    def submit_recheck(self, kept: Sequence[CachedAnswer], now: float) -> int:
         """Start revalidating cached answers, and return the ticket of the completion."""
         return self._submit(recheck(self._context, kept), now)
 
     def submit_lease_flush(self, credentials: Credentials, lease: bytes, now: float) -> int:
         """Start waiting for a lease holder to flush its write-back queue, and return the ticket."""
-        return self._submit(Flush(self._context, credentials, lease).wait(), now)
+        return self._submit(LeaseFlushWait(self._context, credentials, lease).wait(), now)
 
     def submit_update(self, call: Call, now: float) -> int:
         """Start an update and return a ticket.  The completion's result is the update's answer."""

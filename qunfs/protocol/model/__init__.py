@@ -7,5 +7,6 @@
 * :mod:`.messages`, :mod:`.parsing`, :mod:`.authenticator`: the wire format, its validation, and MACs over histories.
 * :mod:`.errors`, :mod:`.limits`: the exceptions, and the limits on sizes, rates and times.
 
-The smaller modules each define the shared part of one feature, such as leases or the change feed (:mod:`.news`).
+The smaller modules each define the shared part of one feature, such as leases or the change feed
+(:mod:`.change_feed_pages`).
 """

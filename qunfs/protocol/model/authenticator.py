@@ -6,7 +6,7 @@ binds issuer, verifier and object, so a history cannot be reflected to its issue
 that has the same history as the issuer verifies the MAC by comparing it with the hash that it has already computed.
 
 MAC keys are derived from the pair keys and from every server's incarnation number, called its *life* in the code
-(:mod:`lives`).  MACs are therefore valid only between servers that agree on these numbers.
+(:mod:`incarnation_tracking`).  MACs are therefore valid only between servers that agree on these numbers.
 
 The key is hashed as a fixed-length prefix.  BLAKE2's key parameter would pad it to a block of its own, whereas now key
 and message fit into one block and need one compression (docs/internals/decisions.md).

@@ -70,7 +70,7 @@ class Finding(NamedTuple):
     """The servers that this server has MAC disputes with.  Empty for other kinds of evidence."""
 
 
-class _Entry:
+class _ObservationTally:
     """The count, first and last time, and latest detail of one kind of observation."""
 
     __slots__ = ("count", "detail", "first_ns", "last_ns")
@@ -87,7 +87,7 @@ class Evidence:
 
     def __init__(self, quorums: QuorumSystem) -> None:
         self._quorums = quorums
-        self._entries: dict[tuple[int, Ground, int], _Entry] = {}
+        self._entries: dict[tuple[int, Ground, int], _ObservationTally] = {}
         """Map from (server, reason, other party) to observations.  The other party is the server, except for MACs."""
         self._opponents: dict[int, int] = {}
         """Map from server to the bitmap of servers that it has MAC disputes with.  One of each pair is faulty."""
@@ -151,7 +151,7 @@ class Evidence:
     def _count(self, server: int, ground: Ground, other: int, wall_ns: int, detail: str = "") -> None:
         entry = self._entries.get((server, ground, other))
         if entry is None:
-            entry = self._entries[server, ground, other] = _Entry(wall_ns)
+            entry = self._entries[server, ground, other] = _ObservationTally(wall_ns)
         entry.count += 1
         entry.last_ns = wall_ns
         entry.detail = detail or entry.detail

@@ -80,7 +80,7 @@ class LeaseState(IntEnum):
     RECALLED = 2
 
 
-class Stage(IntEnum):
+class WriteBackStage(IntEnum):
     """The stages that an open write-back lease cycles through.  Each STEP update advances it by one."""
 
     QUEUING = 0
@@ -91,7 +91,7 @@ class Stage(IntEnum):
     """The holder writes through.  It queues no updates until readers can no longer rely on this stage."""
 
 
-_STAGES: Final = tuple(Stage)
+_STAGES: Final = tuple(WriteBackStage)
 
 
 class LeaseRow(NamedTuple):
@@ -105,13 +105,13 @@ class LeaseRow(NamedTuple):
     """True once another client has proceeded without waiting for the holder's queue.  It only informs the holder."""
 
     @property
-    def stage(self) -> Stage:
+    def stage(self) -> WriteBackStage:
         return _STAGES[self.steps % len(_STAGES)]
 
     @property
     def flushed_at(self) -> int:
         """The value of ``steps`` from which the replicas have every update that the holder has queued by now."""
-        return self.steps + int(Stage.THROUGH) - int(self.stage)
+        return self.steps + int(WriteBackStage.THROUGH) - int(self.stage)
 
     def is_over(self, lease: bytes) -> bool:
         """Return whether ``lease``, which belongs to this object, was returned, superseded, or never opened."""

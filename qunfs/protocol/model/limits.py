@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from qunfs.protocol.model.protocols import PROTOCOL
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 
 
 @dataclass(frozen=True, slots=True)

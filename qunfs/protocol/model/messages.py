@@ -21,9 +21,9 @@ from typing import Any, Final, NamedTuple
 
 import msgpack
 
+from qunfs.protocol.model.change_feed_pages import ChangeFeedPage
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import DIGEST_BYTES, Candidate, LogicalTimestamp, ReplicaHistory
-from qunfs.protocol.model.news import News
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.packing import bytes_head, pack
 
@@ -195,7 +195,7 @@ class Roll(NamedTuple):
         return _pack(Type.ROLL, number, (self.after, self.most))
 
 
-class AskNews(NamedTuple):
+class ChangeFeedRequest(NamedTuple):
     """A request for the next page of a replica's change feed: the objects that have changed since ``cursor``."""
 
     cursor: bytes
@@ -204,7 +204,7 @@ class AskNews(NamedTuple):
         return _pack(Type.NEWS, number, (self.cursor,))
 
 
-class Hold(NamedTuple):
+class UpdatePauseRequest(NamedTuple):
     """A request to start or end a short pause of updates at a replica, in which a mirror can catch up.
 
     The reply is a StatusReply that has the key ``holding``.
@@ -468,10 +468,10 @@ class RollReply(NamedTuple):
         return join_reply(Type.ROLL_REPLY, number, pack((self.status, listed, self.more)))
 
 
-class NewsReply(NamedTuple):
+class ChangeFeedReply(NamedTuple):
     """A page of a replica's change feed.  Each row is an object id and that object's newest version."""
 
-    news: News
+    news: ChangeFeedPage
 
     def pack(self, number: int) -> bytes:
         return join_reply(Type.NEWS_REPLY, number, pack(self.news))
@@ -551,8 +551,8 @@ ToServer = (
     | ClockQuestion
     | Begin
     | Recall
-    | AskNews
-    | Hold
+    | ChangeFeedRequest
+    | UpdatePauseRequest
 )
 Reply = (
     QueryReply
@@ -565,7 +565,7 @@ Reply = (
     | BeginReply
     | RecallReply
     | LivesReply
-    | NewsReply
+    | ChangeFeedReply
 )
 
 

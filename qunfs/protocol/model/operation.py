@@ -21,7 +21,7 @@ from qunfs.protocol.model.lease import LEASE_BYTES, PASSES_MAX
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.private_ids import NONCE_BYTES
-from qunfs.protocol.model.protocols import FIRST, PROTOCOL, protocol_of, version_in
+from qunfs.protocol.model.protocol_numbers import FIRST, PROTOCOL, protocol_of, version_in
 
 RESERVED_PREFIX: Final = b"\x00"
 """Prefix of the keys in an object's state that are reserved for the protocol and hidden from methods."""

@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgpack
 
 from qunfs.protocol.model.authenticator import MAC_BYTES
+from qunfs.protocol.model.change_feed_pages import CURSOR_BYTES, OBJECT_BYTES, news_untrusted
 from qunfs.protocol.model.classify import OUTLINE, SHOWN, Request
 from qunfs.protocol.model.errors import MalformedMessage, ObjectDamaged
 from qunfs.protocol.model.history import (
@@ -32,19 +33,18 @@ from qunfs.protocol.model.messages import (
     HEADER,
     HELD_BYTES,
     Adopt,
-    AskNews,
     AskTurns,
     Begin,
     BeginReply,
+    ChangeFeedReply,
+    ChangeFeedRequest,
     Chore,
     ClockQuestion,
     ClockReply,
     Culled,
     Followed,
-    Hold,
     Listed,
     LivesReply,
-    NewsReply,
     Query,
     QueryItem,
     QueryReply,
@@ -63,11 +63,11 @@ from qunfs.protocol.model.messages import (
     ToServer,
     Type,
     Update,
+    UpdatePauseRequest,
     UpdateReply,
     Vouch,
     VouchReply,
 )
-from qunfs.protocol.model.news import CURSOR_BYTES, OBJECT_BYTES, news_untrusted
 from qunfs.protocol.model.operation import Code, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import new_tuple
 
@@ -327,16 +327,16 @@ def _sync_untrusted(body: object) -> Sync:
     return Sync(_object_untrusted(obj), _timestamp_untrusted(base), _timestamp_untrusted(target), after, whole)
 
 
-def _ask_news_untrusted(body: object) -> AskNews:
+def _ask_news_untrusted(body: object) -> ChangeFeedRequest:
     (cursor,) = _fields_untrusted(body, bytes)
     if len(cursor) != CURSOR_BYTES:
         raise MalformedMessage("not a cursor")
-    return AskNews(cursor)
+    return ChangeFeedRequest(cursor)
 
 
-def _hold_untrusted(body: object) -> Hold:
+def _hold_untrusted(body: object) -> UpdatePauseRequest:
     (begin,) = _fields_untrusted(body, bool)
-    return Hold(begin)
+    return UpdatePauseRequest(begin)
 
 
 def _roll_untrusted(body: object) -> Roll:
@@ -454,7 +454,7 @@ def parse_reply_body_untrusted(
         return _roll_reply_untrusted(value)
     if kind is Type.NEWS_REPLY:
         rows, cursor, more = _fields_untrusted(value, bytes, bytes, bool)
-        return NewsReply(news_untrusted(rows, cursor, more, OBJECT_BYTES))
+        return ChangeFeedReply(news_untrusted(rows, cursor, more, OBJECT_BYTES))
     if kind is Type.CLOCK_REPLY:
         return _clock_reply_untrusted(value)
     if kind is Type.BEGIN_REPLY:

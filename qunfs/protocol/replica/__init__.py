@@ -4,9 +4,10 @@ Start at :mod:`state_machine`, whose ``Replica`` turns each received message int
 
 - Requests: :mod:`admission` and :mod:`culling` check an update, :mod:`execution` runs it and :mod:`acceptance` records
   it.  :mod:`queries` answers reads.  :mod:`object_sync` fetches missing versions from peers.
-- Data loss: :mod:`startup` detects it, :mod:`lives` tracks incarnations, and :mod:`learning` rebuilds the replica.
-- Removed objects: :mod:`closing` and :mod:`burial` replace them by tombstones.
-- Contention: :mod:`turns` gives each contending client a time slice.
+- Data loss: :mod:`startup` detects it, :mod:`incarnation_tracking` tracks incarnations, and :mod:`replica_rebuild`
+  rebuilds the replica.
+- Removed objects: :mod:`reaping_rule` and :mod:`reaping` replace them by tombstones.
+- Contention: :mod:`time_slicing` gives each contending client a time slice.
 
 Of ``n`` servers, ``t`` may be faulty, and ``b`` of those Byzantine.  So any b+1 servers include a correct one.  A
 *repairable set* has enough servers to share a correct one with every quorum.  Sets of servers are passed as bit masks.

@@ -2,10 +2,10 @@
 
 from collections.abc import Iterable
 
+from qunfs.protocol.model.change_feed_pages import ChangeLog
 from qunfs.protocol.model.errors import ObjectDamaged
 from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.messages import Listed
-from qunfs.protocol.model.news import ChangeLog
 from qunfs.protocol.replica.startup import Beginning
 from qunfs.protocol.store.interface import Building, Overlay, Redo, StoreView
 from qunfs.protocol.store.row_log import RowLog

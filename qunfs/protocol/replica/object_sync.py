@@ -21,7 +21,7 @@ from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.model.messages import Sync, SyncReply, Vouch, VouchReply, rows_digest
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 from qunfs.protocol.replica.acceptance import histories_of, is_in_all
-from qunfs.protocol.replica.inquiry import NUMBER_MAX
+from qunfs.protocol.replica.peer_requests import NUMBER_MAX
 from qunfs.protocol.store.interface import Building, StoreView
 
 OWN: Final = -1

@@ -34,8 +34,8 @@ from qunfs.protocol.replica.admission import (
     may_list,
     may_move,
 )
+from qunfs.protocol.replica.delegation_checks import writing_back
 from qunfs.protocol.replica.execution import Execution, run_query, with_removed
-from qunfs.protocol.replica.marks import writing_back
 from qunfs.protocol.store.interface import Overlay, StoreView
 
 _OK: Final = Code.OK

@@ -2,7 +2,7 @@
 
 A server that forgets what it has accepted is in effect Byzantine.  So a replica serves no one until a quorum, including
 itself, has reported what it knows of this server.  If the data is gone, or older than the peers expect, the server
-begins a new incarnation (:mod:`lives`) and rebuilds (:mod:`learning`).
+begins a new incarnation (:mod:`incarnation_tracking`) and rebuilds (:mod:`replica_rebuild`).
 
 While serving, the replica periodically increments its *start* number and has its peers acknowledge ("note") it.  An old
 copy of its data, such as a restored backup, is then recognized by its outdated start number.
@@ -21,9 +21,7 @@ from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.protocol.model.history import LogicalTimestamp
 from qunfs.protocol.model.messages import Begin, BeginReply, RecallReply
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
-from qunfs.protocol.replica.inquiry import Inquiry
-from qunfs.protocol.replica.learning import WHOLE, Learning
-from qunfs.protocol.replica.life_numbers import (
+from qunfs.protocol.replica.incarnation_numbering import (
     LIFE_STEP,
     MARK_BITS,
     UNKNOWN,
@@ -33,7 +31,9 @@ from qunfs.protocol.replica.life_numbers import (
     life_after,
     start_after,
 )
-from qunfs.protocol.replica.lives import Lives
+from qunfs.protocol.replica.incarnation_tracking import Lives
+from qunfs.protocol.replica.peer_requests import Inquiry
+from qunfs.protocol.replica.replica_rebuild import WHOLE, Learning
 from qunfs.protocol.store.interface import StoreView
 
 HAS_PAST: Final = b"has past"

@@ -38,17 +38,16 @@ from qunfs.protocol.model.history import (
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import (
     Adopt,
-    AskNews,
     AskTurns,
     Begin,
     BeginReply,
+    ChangeFeedReply,
+    ChangeFeedRequest,
     Chore,
     ClockQuestion,
     ClockReply,
     Culled,
-    Hold,
     LivesReply,
-    NewsReply,
     Query,
     Recall,
     RecallReply,
@@ -62,6 +61,7 @@ from qunfs.protocol.model.messages import (
     SyncReply,
     Type,
     Update,
+    UpdatePauseRequest,
     UpdateReply,
     Vouch,
     VouchReply,
@@ -71,6 +71,7 @@ from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 from qunfs.protocol.model.recent_cache import Recent
+from qunfs.protocol.replica.abandoned_record_limit import AbandonedRecordLimit
 from qunfs.protocol.replica.acceptance import accept, histories_of, is_current, is_in_all, may_adopt
 from qunfs.protocol.replica.admission import (
     ANY_OBJECT,
@@ -89,26 +90,25 @@ from qunfs.protocol.replica.admission import (
     may_move,
     refusal,
 )
-from qunfs.protocol.replica.burial import Burial
-from qunfs.protocol.replica.closing import due_before, take_missed_removals
+from qunfs.protocol.replica.change_feed_replies import changed_rows, news_of
 from qunfs.protocol.replica.common_clock import CommonClock
 from qunfs.protocol.replica.culling import invalid_in
 from qunfs.protocol.replica.execution import run_update
 from qunfs.protocol.replica.full_disk import DiskRationing
 from qunfs.protocol.replica.guarded_store import GuardedStore
-from qunfs.protocol.replica.holds import Holds
-from qunfs.protocol.replica.inquiry import INQUIRIES
-from qunfs.protocol.replica.learning import answer_recall
-from qunfs.protocol.replica.life_numbers import Life
-from qunfs.protocol.replica.litter import LitterLimit
-from qunfs.protocol.replica.lives import WANTS_REPLY, Lives
-from qunfs.protocol.replica.news import changed_rows, news_of
+from qunfs.protocol.replica.incarnation_numbering import Life
+from qunfs.protocol.replica.incarnation_tracking import WANTS_REPLY, Lives
 from qunfs.protocol.replica.object_sync import OWN, Finished, JobKey, Synchroniser, answer_sync, answer_vouch
-from qunfs.protocol.replica.parking import Parking
+from qunfs.protocol.replica.peer_requests import INQUIRIES
 from qunfs.protocol.replica.queries import Reader
+from qunfs.protocol.replica.reaping import RemovedObjectReaper
+from qunfs.protocol.replica.reaping_rule import due_before, take_missed_removals
+from qunfs.protocol.replica.replica_rebuild import answer_recall
 from qunfs.protocol.replica.startup import Beginning, Stage, has_objects
-from qunfs.protocol.replica.turn_enforcement import TurnEnforcer
-from qunfs.protocol.replica.turns import Turns
+from qunfs.protocol.replica.time_slice_enforcement import TurnEnforcer
+from qunfs.protocol.replica.time_slicing import Turns
+from qunfs.protocol.replica.update_pauses import UpdatePauses
+from qunfs.protocol.replica.waiting_requests import Parking
 from qunfs.protocol.store.interface import Redo, StoreView
 
 _ANSWERS_KEPT: Final = 2_048
@@ -187,7 +187,7 @@ class Replica:
         """Records that peers have vouched for, each with the time at which the vouchers expire."""
         self._answers: Recent[bytes, bytes] = Recent(_ANSWERS_KEPT)
         """Map from a serialized record to the answer of its update."""
-        self._holds = Holds()
+        self._holds = UpdatePauses()
         self._repair_rate = RepairRate()
         self._taking_turns = Turns()
         self._common_clock = CommonClock(server, quorums)
@@ -196,12 +196,12 @@ class Replica:
         self._chore_rate = RepairRate(limits.chores_per_second)
         self._adoption_rate = RepairRate(limits.adoptions_per_second, _DEBT_S)
         self._rationing = DiskRationing(quorums)
-        self._litter = LitterLimit(quorums, registry, store)
+        self._litter = AbandonedRecordLimit(quorums, registry, store)
         self._describe = describe
         self._evidence = Evidence(quorums)
         self.counters: defaultdict[str, int] = defaultdict(int)
         self._lives = Lives(server, quorums, store, authenticator)
-        self._burial = Burial(server, quorums, store, self._lives.numbers)
+        self._burial = RemovedObjectReaper(server, quorums, store, self._lives.numbers)
         self._bare_store = store
         """The underlying store.  Unlike ``store``, it does not hide the objects that have yet to be rebuilt."""
         self._beginning: Beginning | None = None
@@ -300,7 +300,7 @@ class Replica:
                 reply = None if outcome is None else outcome.pack(number)
             elif isinstance(message, Recall):
                 reply = self._recall(origin, message, wall_ns).pack(number)
-            elif isinstance(message, Hold):
+            elif isinstance(message, UpdatePauseRequest):
                 return self._hold(origin, number, message, now, wall_ns)
             elif isinstance(message, Sync) and may_list(self._rights_of(origin)):
                 types = None if may_move(self._rights_of(origin)) else self._registry.mirrored
@@ -313,7 +313,7 @@ class Replica:
                 reply = None
             elif isinstance(message, Roll):
                 reply = self._roll(origin, message, now).pack(number)
-            elif isinstance(message, AskNews):
+            elif isinstance(message, ChangeFeedRequest):
                 reply = self._news(origin, number, message, wall_ns)
             else:
                 assert isinstance(message, StatusQuery)
@@ -441,7 +441,7 @@ class Replica:
         listed, more = self.store.roll(question.after, question.most)
         return RollReply(Status.ANSWERED, tuple(listed), more)
 
-    def _news(self, origin: Origin, number: int, question: AskNews, wall_ns: int) -> bytes | None:
+    def _news(self, origin: Origin, number: int, question: ChangeFeedRequest, wall_ns: int) -> bytes | None:
         """Answer a change feed request.
 
         Return None while this replica may lack objects, because its reply would count towards a quorum.
@@ -450,9 +450,9 @@ class Replica:
             raise MalformedMessage("only a client that may act for root may read the change feed")
         if self._beginning is not None:
             return None
-        return NewsReply(news_of(self.store, question.cursor, wall_ns)).pack(number)
+        return ChangeFeedReply(news_of(self.store, question.cursor, wall_ns)).pack(number)
 
-    def _hold(self, origin: Origin, number: int, request: Hold, now: float, wall_ns: int) -> list[Send]:
+    def _hold(self, origin: Origin, number: int, request: UpdatePauseRequest, now: float, wall_ns: int) -> list[Send]:
         """Begin or end a pause of updates at a client's request, and reply whether one is in effect."""
         sends: list[Send] = []
         if may_hurry(self._rights_of(origin)):

@@ -3,8 +3,8 @@
 Read :mod:`.interface` first: ``StoreView`` is what the replica uses, and ``Rows`` is the map beneath it, which the
 package ``qunfs.server`` implements on disk.  ``VersionStore`` implements ``StoreView`` in three layers:
 
-* :mod:`.holdings` caches objects in memory (:mod:`.held_object`, :mod:`.version_tree`, :mod:`.loading`).
-* :mod:`.forgetting` prunes old versions, compacts idle objects (:mod:`.resting`), and writes tombstones.
+* :mod:`.object_cache` caches objects in memory (:mod:`.cached_object`, :mod:`.version_tree`, :mod:`.loading`).
+* :mod:`.version_pruning` prunes old versions, compacts idle objects (:mod:`.idle_compression`), and writes tombstones.
 * :mod:`.versions` adds versions, logs the calls (:mod:`.call_log`), and writes checkpoints.
 
 :mod:`.layout` lists the keys of all rows.  In identifiers, to *rest* is to prune and compact an idle object, to *bury*

@@ -12,10 +12,10 @@ from typing import Final, Protocol
 
 from mypy_extensions import mypyc_attr
 
+from qunfs.protocol.model.change_feed_pages import ChangeLog
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.messages import Listed
-from qunfs.protocol.model.news import ChangeLog
 from qunfs.protocol.store.row_log import RowLog
 
 Difference = Mapping[bytes, bytes | None]

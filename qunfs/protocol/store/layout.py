@@ -1,12 +1,12 @@
 """The key layout of the store's rows, and the prefix of an object's header.
 
     "m"                    the store's format, and a digest of the initial state (genesis)
-    "c"                    object counts (:mod:`census`)
+    "c"                    object counts (:mod:`object_counts`)
     "n" name               the replica's metadata about itself and its peers
     "o" id                 header: time of writing, root of the version tree, replica history
     "r" id key             a value in the state of the head version
     "v" id timestamp       a version's record: parent, answer, changes
-    "q" id                 an idle object's "o", "r" and "v" rows, compressed into one (:mod:`resting`)
+    "q" id                 an idle object's "o", "r" and "v" rows, compressed into one (:mod:`idle_compression`)
     "e" id                 the removal time, if the head version is final
     "x" id                 marks the object's data as damaged
     "z" id                 tombstone: nothing else is left of the object

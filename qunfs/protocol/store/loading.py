@@ -13,11 +13,11 @@ from qunfs.protocol.model.history import (
     parse_history_untrusted,
     unpack_timestamp,
 )
-from qunfs.protocol.store.held_object import AWAKE, IN_ONE_ROW, TRIMMED, HeldObject
+from qunfs.protocol.store.cached_object import AWAKE, IN_ONE_ROW, TRIMMED, HeldObject
+from qunfs.protocol.store.idle_compression import unpack_resting
 from qunfs.protocol.store.interface import Rows, end_of
 from qunfs.protocol.store.large_states import AREA_BYTES, Ground, grounds_key, unpack_grounds
 from qunfs.protocol.store.layout import AT_REST, BURIED, HEADER, ID_END, PACKED, RECORDS, STATE, bare, key_of
-from qunfs.protocol.store.resting import unpack_resting
 from qunfs.protocol.store.version_tree import VersionTree, flattened, record_parent
 
 _BYTES_PER_VERSION: Final = 350

@@ -10,11 +10,11 @@ from qunfs.protocol.model.errors import MalformedMessage, ObjectDamaged
 from qunfs.protocol.model.history import LT_BYTES, parse_history_untrusted
 from qunfs.protocol.model.messages import TOMBSTONE, Listed
 from qunfs.protocol.model.operation import RESERVED_PREFIX
-from qunfs.protocol.store.held_object import HeldObject
+from qunfs.protocol.store.cached_object import HeldObject
+from qunfs.protocol.store.idle_compression import unpack_resting
 from qunfs.protocol.store.interface import Overlay, Rows
 from qunfs.protocol.store.large_states import AREA_BYTES, grounds_key
 from qunfs.protocol.store.layout import BURIED, HEADER, PACKED, STATE, bare, key_of, rows_after
-from qunfs.protocol.store.resting import unpack_resting
 
 _VISIBLE: Final = RESERVED_PREFIX[:-1] + bytes((RESERVED_PREFIX[-1] + 1,))
 """The lowest key that methods can see."""

@@ -10,8 +10,8 @@ there are too many.  The initial version consists of the object's genesis rows, 
 left the tree.  A version that is too large to write at once gets its own area (:mod:`large_states`).
 
 A commit does not write rows.  It appends one log record with the *calls* that changed the store (``add_version``,
-``set_history``, ``bury``).  Their effect on the rows stays in memory (:mod:`held_object`) until the next checkpoint, so
-a row that changes often is written only once.
+``set_history``, ``bury``).  Their effect on the rows stays in memory (:mod:`cached_object`) until the next checkpoint,
+so a row that changes often is written only once.
 
 On recovery the store replays the logged calls.  Replay is deterministic, because a call depends only on the rows, the
 earlier calls, and the limit on old versions, which is logged too.  Any change to a call's effect on the rows needs a
@@ -26,6 +26,7 @@ from typing import Final
 import msgpack
 from mypy_extensions import mypyc_attr
 
+from qunfs.protocol.model.change_feed_pages import ID_BYTES, ChangeLog
 from qunfs.protocol.model.errors import (
     DataLost,
     LocalError,
@@ -45,13 +46,8 @@ from qunfs.protocol.model.history import (
 )
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import Listed
-from qunfs.protocol.model.news import ID_BYTES, ChangeLog
+from qunfs.protocol.store.cached_object import AWAKE, HeldObject
 from qunfs.protocol.store.call_log import KEPT, LENGTH, calls_in
-from qunfs.protocol.store.census import page_of_ended
-from qunfs.protocol.store.forgetting import BYTES_PER_KEPT, NO_CHANGES, Forgetting
-from qunfs.protocol.store.held_object import AWAKE, HeldObject
-from qunfs.protocol.store.holdings import CACHED_VERSIONS as CACHED_VERSIONS
-from qunfs.protocol.store.holdings import Genesis as Genesis
 from qunfs.protocol.store.interface import (
     KEY_BYTES_MAX,
     NO_ROWS,
@@ -82,8 +78,12 @@ from qunfs.protocol.store.layout import (
     written_ms,
 )
 from qunfs.protocol.store.migration import RELEASED_FORMAT, ReleasedRows
+from qunfs.protocol.store.object_cache import CACHED_VERSIONS as CACHED_VERSIONS
+from qunfs.protocol.store.object_cache import Genesis as Genesis
+from qunfs.protocol.store.object_counts import page_of_ended
 from qunfs.protocol.store.object_list import page, page_of_histories
 from qunfs.protocol.store.row_log import RowLog
+from qunfs.protocol.store.version_pruning import BYTES_PER_KEPT, NO_CHANGES, PruningObjectCache
 from qunfs.protocol.store.version_tree import (
     Version,
     flattened,
@@ -112,7 +112,7 @@ _pack_kept: Final = KEPT.pack
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class VersionStore(Forgetting):
+class VersionStore(PruningObjectCache):
     """The implementation of :class:`StoreView`.  It creates a new store in ``rows``, or recovers the one found there.
 
     Raises StorageError if the rows were written for a different initial state (genesis) or in an unknown format.

@@ -3,12 +3,12 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.harness import document
-from qunfs.bench.harness.document import CONFIGURATION, MEASURED
+from qunfs.bench.harness import result_format
+from qunfs.bench.harness.result_format import CONFIGURATION, MEASURED
 from qunfs.protocol.model.errors import LocalError
 
 
-def run(ops_per_s: float = 10.0, disturbed: bool = False) -> document.Figures:
+def run(ops_per_s: float = 10.0, disturbed: bool = False) -> result_format.Figures:
     figures = dict.fromkeys(MEASURED, 1.0)
     return {
         **figures,
@@ -18,8 +18,10 @@ def run(ops_per_s: float = 10.0, disturbed: bool = False) -> document.Figures:
     }
 
 
-def record(*runs: document.Figures) -> document.Figures:
-    return document.record({**dict.fromkeys(CONFIGURATION), "workload": "counter", "b": 1, "clients": 1}, list(runs))
+def record(*runs: result_format.Figures) -> result_format.Figures:
+    return result_format.record(
+        {**dict.fromkeys(CONFIGURATION), "workload": "counter", "b": 1, "clients": 1}, list(runs)
+    )
 
 
 def test_a_record_has_the_medians_and_keeps_the_runs() -> None:
@@ -31,20 +33,20 @@ def test_a_record_has_the_medians_and_keeps_the_runs() -> None:
 
 
 def test_one_result_shows_at_the_top_of_a_document_too() -> None:
-    alone = document.document("counter", [record(run())])
-    assert (alone["ops_per_s"], alone["b"], alone["schema_version"]) == (10, 1, document.SCHEMA_VERSION)
-    assert document.complaints(alone) == []
-    two = document.document("counter", [record(run()), record(run())])
+    alone = result_format.document("counter", [record(run())])
+    assert (alone["ops_per_s"], alone["b"], alone["schema_version"]) == (10, 1, result_format.SCHEMA_VERSION)
+    assert result_format.complaints(alone) == []
+    two = result_format.document("counter", [record(run()), record(run())])
     assert "ops_per_s" not in two
     assert len(two["results"]) == 2
-    assert json.loads(document.as_text(two)) == two
+    assert json.loads(result_format.as_text(two)) == two
 
 
 @pytest.mark.parametrize(
     ("value", "shown"), [(0, 0), (123456.789, 123457), (12.3456789, 12.346), (0.000123456789, 0.00012346), (7.0, 7)]
 )
 def test_figures_have_no_digits_that_mean_nothing(value: float, shown: float) -> None:
-    assert document.significant(value) == shown
+    assert result_format.significant(value) == shown
 
 
 def test_other_files_are_refused_in_one_line(tmp_path: Path) -> None:
@@ -58,26 +60,26 @@ def test_other_files_are_refused_in_one_line(tmp_path: Path) -> None:
     ):
         path.write_text(text)
         with pytest.raises(LocalError, match=why):
-            document.read(path)
+            result_format.read(path)
     with pytest.raises(LocalError, match="No such file"):
-        document.read(tmp_path / "absent.json")
+        result_format.read(tmp_path / "absent.json")
 
 
 def test_a_document_is_written_whole_or_not_at_all(tmp_path: Path) -> None:
-    made = document.document("counter", [record(run())])
-    document.save(made, tmp_path / "a.json")
-    assert document.read(tmp_path / "a.json") == made
+    made = result_format.document("counter", [record(run())])
+    result_format.save(made, tmp_path / "a.json")
+    assert result_format.read(tmp_path / "a.json") == made
     assert [path.name for path in tmp_path.iterdir()] == ["a.json"]
-    document.save(made, Path("/dev/null"))
+    result_format.save(made, Path("/dev/null"))
     with pytest.raises(LocalError, match="name another file"):
-        document.save(made, tmp_path / "no" / "b.json")
+        result_format.save(made, tmp_path / "no" / "b.json")
 
 
 def test_a_directory_is_read_whole(tmp_path: Path) -> None:
     with pytest.raises(LocalError, match="no results there; make some with"):
-        document.read_all(tmp_path)
+        result_format.read_all(tmp_path)
     with pytest.raises(LocalError, match="name a directory"):
-        document.read_all(tmp_path / "absent")
+        result_format.read_all(tmp_path / "absent")
     (tmp_path / "other.json").write_text("{}")
-    (tmp_path / "a.json").write_text(document.as_text(document.document("counter", [record(run())])))
-    assert [one["workload"] for one in document.read_all(tmp_path)] == ["counter"]
+    (tmp_path / "a.json").write_text(result_format.as_text(result_format.document("counter", [record(run())])))
+    assert [one["workload"] for one in result_format.read_all(tmp_path)] == ["counter"]

@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from qunfs.bench.harness import clients, closed_loop, cpu_usage, latencies, runs, servers
-from qunfs.bench.harness.closed_loop import Recorder, Schedule
+from qunfs.bench.harness.closed_loop import LatencyRecorder, Schedule
 from qunfs.bench.harness.cpu_usage import CpuSample
-from qunfs.bench.harness.runs import ResourceSample, Window
+from qunfs.bench.harness.runs import MeasurementInterval, ResourceSample
 from qunfs.bench.harness.servers import ServerSample
 from qunfs.protocol.model.errors import LocalError
 
@@ -48,7 +48,7 @@ def look(at: float, *told: tuple[float, int, int]) -> ResourceSample:
 
 
 def test_the_figures_of_a_window() -> None:
-    window = Window(6, 5, look(0, (0, 0, 0), (1, 0, 0), (0, 0, 0)))
+    window = MeasurementInterval(6, 5, look(0, (0, 0, 0), (1, 0, 0), (0, 0, 0)))
     after = look(2, (0.1, 1001, 5000), (1.2, 1001, 5000), (0.0, 2, 0))  # each with the question how it is
     made = window.figures(after, [1000] * 1000, 2.0, 0.3, 20.0, {"round_trips": 1000, "requests": 2000, "copy": 10})
     assert made["ops_per_s"] == 500
@@ -61,13 +61,13 @@ def test_the_figures_of_a_window() -> None:
 
 
 def test_counters_of_a_longer_window_are_scaled_to_the_time_that_was_measured() -> None:
-    window = Window(1, 1, look(0, (0, 0, 0)))
+    window = MeasurementInterval(1, 1, look(0, (0, 0, 0)))
     made = window.figures(look(4, (4, 4001, 0)), [1] * 2000, 2.0, 0, 0, {})
     assert made["server_cpu_us_per_op"] == 1000
 
 
 def test_a_run_in_parts_is_weighted_by_operations() -> None:
-    window = Window(1, 1, look(0, (0, 0, 0)))
+    window = MeasurementInterval(1, 1, look(0, (0, 0, 0)))
     small = window.figures(look(1, (1, 101, 0)), [1] * 100, None, 1, 1, {"round_trips": 100})
     large = window.figures(look(1, (1, 301, 0)), [1] * 300, None, 1, 1, {"round_trips": 900})
     both = runs.combined([small, large], [1] * 400, 1, 1)
@@ -89,13 +89,13 @@ def test_no_projection_without_a_cost() -> None:
 )
 def test_no_projection_from_too_little_time(looked_s: float, worked_s: float | None, cpu_s: float) -> None:
     after = look(looked_s, (cpu_s, 3, 0))
-    made = Window(1, 1, look(0, (0, 0, 0))).figures(after, [1] * 150, worked_s, 0, 0, {"round_trips": 2})
+    made = MeasurementInterval(1, 1, look(0, (0, 0, 0))).figures(after, [1] * 150, worked_s, 0, 0, {"round_trips": 2})
     assert made["projected_ops_per_s"] is None
 
 
 def test_short_parts_make_a_projection_only_if_they_add_up() -> None:
     after = look(0.02, (0.01, 101, 0))
-    one = Window(1, 1, look(0, (0, 0, 0))).figures(after, [1] * 100, None, 0, 0, {"round_trips": 100})
+    one = MeasurementInterval(1, 1, look(0, (0, 0, 0))).figures(after, [1] * 100, None, 0, 0, {"round_trips": 100})
     assert [runs.combined([one] * count, [1], 1, 1)["projected_ops_per_s"] for count in (2, 20)] == [None, 10_000]
 
 
@@ -112,7 +112,7 @@ def test_disturbed_runs_are_made_again_and_the_best_one_counts() -> None:
 def test_a_recorder_cuts_off_what_is_before_and_after() -> None:
     counted = iter(range(0, 1000, 10))
     shown: list[int] = []
-    recorder = Recorder(Schedule(0.0, 1.0, 2.0), lambda: {"n": next(counted)}, shown.append)
+    recorder = LatencyRecorder(Schedule(0.0, 1.0, 2.0), lambda: {"n": next(counted)}, shown.append)
     for ended in (0.5, 0.9, 1.1, 1.5, 2.0, 2.05, 2.2):
         recorder.note(int((ended - 0.1) * 1e9), int(ended * 1e9))
     report = recorder.report()

@@ -2,7 +2,7 @@ import errno
 
 import pytest
 
-from qunfs.bench.harness.document import record
+from qunfs.bench.harness.result_format import record
 from qunfs.bench.harness.rounds import in_rounds, set_ratio
 from qunfs.protocol.model.errors import LocalError
 

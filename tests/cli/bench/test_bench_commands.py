@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from qunfs.bench.harness.document import complaints
+from qunfs.bench.harness.result_format import complaints
 from qunfs.bench.system import processes_of
 from qunfs.bench.workloads.work.steps import NAMES
 from qunfs.host import mounts
@@ -251,13 +251,15 @@ def test_sync_and_repair_are_seen(place: Path) -> None:
 def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from qunfs.bench import paper_suite
     from qunfs.bench.harness.runs import Timing
-    from qunfs.bench.levels import turns
+    from qunfs.bench.levels import fault_run_scheduler
     from qunfs.cli import main as program
 
     short = Timing(0.3, 0.1, 1, 1)
     plan = paper_suite.Plan(short, short, (1, 2), 10, (5, 10), None, contending=(0, 4))
     monkeypatch.setattr(paper_suite, "QUICK", plan)
-    monkeypatch.setattr(turns, "QUICK", turns.Plan(Timing(1.0, 0.1, 1, 1), (20, 200), clients=(1,)))
+    monkeypatch.setattr(
+        fault_run_scheduler, "QUICK", fault_run_scheduler.Plan(Timing(1.0, 0.1, 1, 1), (20, 200), clients=(1,))
+    )
     out = tmp_path / "out"
     words = ["bench", "compare", "--faults", "0,1", "--quick", "--out", str(out), "--in", str(place)]
     monkeypatch.setattr(sys, "argv", ["qunfs", *words])

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.harness.document import complaints
+from qunfs.bench.harness.result_format import complaints
 from qunfs.bench.report import html_page
 from qunfs.bench.system import processes_of
 from qunfs.bench.workloads.contents import files, plain

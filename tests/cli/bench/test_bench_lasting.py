@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from qunfs.bench.harness.document import complaints
+from qunfs.bench.harness.result_format import complaints
 from qunfs.bench.system import processes_of
 from qunfs.host import processes
 from tests.cli.bench.test_bench_commands import PATIENCE_S, bench, place, result

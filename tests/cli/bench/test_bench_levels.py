@@ -7,7 +7,7 @@ import pytest
 
 from qunfs.bench.harness.replicas import observed, running
 from qunfs.bench.harness.runs import Timing
-from qunfs.bench.levels import trials, turns
+from qunfs.bench.levels import fault_run_scheduler, trials
 from qunfs.bench.levels.faults import FaultHadNoEffect, FaultInjector
 from qunfs.bench.system import temporary_replicas
 from qunfs.cli import main as program
@@ -67,7 +67,7 @@ def test_a_fault_that_met_no_work_gives_no_result(place):
 
 
 def compare(monkeypatch, plan, *words):
-    monkeypatch.setattr(turns, "QUICK", plan)
+    monkeypatch.setattr(fault_run_scheduler, "QUICK", plan)
     monkeypatch.setattr(sys, "argv", ["qunfs", "bench", "compare", "--quick", *map(str, words)])
     with pytest.raises(SystemExit) as ended:
         program.main()
@@ -76,7 +76,10 @@ def compare(monkeypatch, plan, *words):
 
 @needs_fuse
 def test_running_clusters_are_not_struck_and_their_results_are_joined(place, tmp_path, monkeypatch):
-    plan, outs = turns.Plan(Timing(0.5, 0.1, 1, 1), (5, 10), clients=(1,)), [tmp_path / "0", tmp_path / "1"]
+    plan, outs = (
+        fault_run_scheduler.Plan(Timing(0.5, 0.1, 1, 1), (5, 10), clients=(1,)),
+        [tmp_path / "0", tmp_path / "1"],
+    )
     for t, out in enumerate(outs):
         with temporary_replicas(0, "sync", place, t=t) as system:
             before = running(system)
@@ -93,7 +96,7 @@ def test_running_clusters_are_not_struck_and_their_results_are_joined(place, tmp
 
 def test_without_postmark_the_comparison_says_so(place, tmp_path, monkeypatch, capsys):
     monkeypatch.setenv("PATH", str(tmp_path))
-    plan = turns.Plan(Timing(1.0, 0.1, 1, 1), (20, 100), clients=(1,), seconds_per_level=0)
+    plan = fault_run_scheduler.Plan(Timing(1.0, 0.1, 1, 1), (20, 100), clients=(1,), seconds_per_level=0)
     compare(monkeypatch, plan, "--repeat", 2, "-b", 0, "-t", "0,1", "--out", tmp_path, "--in", place)
     assert "PostMark was not run: " in capsys.readouterr().out
     assert "PostMark was not run: " in (tmp_path / "report.html").read_text()
@@ -112,10 +115,10 @@ def test_a_run_that_its_fault_missed_is_named_wherever_the_table_goes(place, tmp
         return record("counter", 0, t=1, clients=load.clients, foreign_cpu=0)
 
     monkeypatch.setattr(trials, "counters", counters)
-    monkeypatch.setattr(turns, "why_no_postmark", lambda: "it is missing")
+    monkeypatch.setattr(fault_run_scheduler, "why_no_postmark", lambda: "it is missing")
     out, whole = tmp_path / "out", tmp_path / "whole"
     whole.mkdir()
-    plan = turns.Plan(Timing(0, 0, 1, 1), (0, 0))
+    plan = fault_run_scheduler.Plan(Timing(0, 0, 1, 1), (0, 0))
     compare(monkeypatch, plan, "-b", 0, "-t", 1, "--out", out, "--json", whole / "all.json", "--in", place)
     views = [capsys.readouterr().out, bench("report", whole).stdout]
     views += [path.read_text() for path in (out / "levels.md", out / "report.html", whole / "report.html")]
@@ -133,8 +136,8 @@ def test_without_matplotlib_there_are_tables_and_a_way_to_the_plots(place, tmp_p
             assert "then run qunfs bench report" in view
 
     monkeypatch.setitem(sys.modules, "matplotlib", None)
-    monkeypatch.setattr(turns, "why_no_postmark", lambda: "it is missing")
-    plan = turns.Plan(Timing(0.3, 0.1, 1, 1), (0, 0), clients=(1,))
+    monkeypatch.setattr(fault_run_scheduler, "why_no_postmark", lambda: "it is missing")
+    plan = fault_run_scheduler.Plan(Timing(0.3, 0.1, 1, 1), (0, 0), clients=(1,))
     compare(monkeypatch, plan, "-b", 0, "-t", "0,1", "--under", "healthy", "--out", tmp_path, "--in", place)
     check()
     (tmp_path / "report.html").unlink()
@@ -144,7 +147,7 @@ def test_without_matplotlib_there_are_tables_and_a_way_to_the_plots(place, tmp_p
 
 @needs_fuse
 def test_short_of_time_the_table_has_one_round_and_the_paper_only_counters(place, tmp_path, monkeypatch):
-    plan = turns.Plan(Timing(0.3, 0.1, 3, 1), (20, 100), clients=(1,), seconds_per_level=0)
+    plan = fault_run_scheduler.Plan(Timing(0.3, 0.1, 3, 1), (20, 100), clients=(1,), seconds_per_level=0)
     compare(monkeypatch, plan, "-b", 0, "--transactions", 20, "--out", tmp_path, "--in", place)
     postmark, _ = json.loads((tmp_path / "levels.json").read_text())["results"]
     assert (postmark["repeat"], postmark["transactions"]) == (1, 20)

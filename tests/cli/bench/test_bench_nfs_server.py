@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.harness.document import complaints
+from qunfs.bench.harness.result_format import complaints
 from qunfs.bench.system import processes_of
 from qunfs.bench.workloads.nfs_server import launchers
 from qunfs.cli import main as program

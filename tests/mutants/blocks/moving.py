@@ -6,7 +6,7 @@ from qunfs.block_server.pins import Pins
 from qunfs.block_server.store import BlockStore
 from qunfs.blocks.messages import BlockMetadata
 from qunfs.mirror import change_feed
-from qunfs.protocol.model.news import ChangeLog
+from qunfs.protocol.model.change_feed_pages import ChangeLog
 from qunfs.resize.blocks import BlockMover
 from qunfs.upkeep.server_group import BlockServerGroup
 from tests.mutants.mutant import mutant

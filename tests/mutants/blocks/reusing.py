@@ -4,7 +4,7 @@ from hashlib import sha256
 
 from qunfs.mirror import cache
 from qunfs.mirror.namespace import Mirror
-from qunfs.snapshots.taking import SnapshotCreator, _Leaf
+from qunfs.snapshots.taking import SnapshotCreator, _ReusableLeaf
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
@@ -22,19 +22,19 @@ def changed_leaves_are_reused() -> None:
 @mutant("earlier pins must last longer", TAKING, f"{TEST}a_snapshot_that_outlasts_the_earlier_ones_pins_everything")
 def shorter_pins_are_relied_on() -> None:
     """A snapshot loses its blocks before its date."""
-    wrap(_Leaf.is_pinned, lambda real, leaf, _, *more: real(leaf, 0, *more))
+    wrap(_ReusableLeaf.is_pinned, lambda real, leaf, _, *more: real(leaf, 0, *more))
 
 
 @mutant("no pins from before a drop count", TAKING, f"{AFTER}[drop]")
 def dropped_pins_are_relied_on() -> None:
     """A new snapshot has blocks whose pins a drop has ended."""
-    wrap(_Leaf.is_pinned, lambda real, leaf, until_ns, _, listed: real(leaf, until_ns, leaf.drops, listed))
+    wrap(_ReusableLeaf.is_pinned, lambda real, leaf, until_ns, _, listed: real(leaf, until_ns, leaf.drops, listed))
 
 
 @mutant("only pins of listed snapshots count", TAKING, f"{AFTER}[unlisted]")
 def pins_of_unlisted_snapshots_are_relied_on() -> None:
     """A new snapshot relies on pins that no scrub has renewed."""
-    wrap(_Leaf.is_pinned, lambda real, leaf, until_ns, drops, _: real(leaf, until_ns, drops, {leaf.head}))
+    wrap(_ReusableLeaf.is_pinned, lambda real, leaf, until_ns, drops, _: real(leaf, until_ns, drops, {leaf.head}))
 
 
 @mutant("no earlier pins count while a server has a loss", TAKING, f"{AFTER}[loss]")

@@ -4,7 +4,7 @@ from qunfs.block_server import pins, process, request_handler, store
 from qunfs.block_server.folder import DataDirectory
 from qunfs.block_server.index import Index
 from qunfs.block_server.log import Log
-from qunfs.block_server.losses import Losses
+from qunfs.block_server.losses import LostDataRecord
 from qunfs.block_server.pins import Pins
 from qunfs.block_server.store import BlockStore
 from qunfs.snapshots import catalog, table
@@ -169,13 +169,13 @@ def erased_blocks_are_pinned() -> None:
 @mutant("damaged copies are denied", LOSS, f"{LOSSES}a_damaged_copy_is_denied_until_it_is_mended")
 def damaged_copies_count() -> None:
     """A quick scrub leaves a copy that is known to be bad."""
-    returns(Losses.__contains__, False)
+    returns(LostDataRecord.__contains__, False)
 
 
 @mutant("only a later scrub counts", LOSS, f"{LOSSES}only_a_scrub_that_began_later_ends_the_report")
 def any_scrub_ends_a_loss() -> None:
     """What is lost during a scrub waits for a week."""
-    wrap(Losses.scrubbed, lambda real, self, _: real(self, 1 << 62))
+    wrap(LostDataRecord.scrubbed, lambda real, self, _: real(self, 1 << 62))
 
 
 @mutant("a missing database is a loss", LOSS, f"{LOSSES}a_missing_database_is_a_loss")
@@ -193,4 +193,4 @@ def pins_go_to_a_removed_file() -> None:
 @mutant("an empty folder is a loss", LOSS, f"{LOSSES}an_empty_folder_is_a_loss_unless_it_is_the_first")
 def empty_folders_are_new() -> None:
     """A disk that was swapped stays empty for a week."""
-    returns(Losses.note, None, inside=process._open)
+    returns(LostDataRecord.note, None, inside=process._open)

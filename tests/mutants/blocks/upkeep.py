@@ -3,7 +3,7 @@
 from qunfs.blocks.client import BlockClient
 from qunfs.scan.object_lists import Census
 from qunfs.upkeep import garbage_collection, pushing, server_group
-from qunfs.upkeep.inventory import Inventory
+from qunfs.upkeep.inventory import BlockInventory
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.server_group import BlockServerGroup
 from tests.mutants.mutant import mutant
@@ -105,7 +105,7 @@ def upkeep_forgives_each_delay() -> None:
 )
 def gc_overlooks_a_push() -> None:
     """Blocks slip from the anchor to the file unseen."""
-    returns(Inventory.take_local, None)
+    returns(BlockInventory.take_local, None)
 
 
 @mutant("a long push has an anchor", WHERE, f"{PUSH}::test_a_long_push_outlasts_collections", quick=False)

@@ -2,7 +2,7 @@
 
 from operator import gt, lt
 
-from qunfs.protocol.client.server_lives import Renewals
+from qunfs.protocol.client.server_incarnations import Renewals
 from qunfs.protocol.model.quorum import mask_of
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace

@@ -1,6 +1,6 @@
 """Broken waiting: for the client's own operations, for buffers, and for silent servers."""
 
-from qunfs.protocol.client.lateness import Lateness
+from qunfs.protocol.client.delay_budget import Lateness
 from qunfs.protocol.client.quorum_rpc import QuorumRpc
 from qunfs.protocol.client.state_machine import Client
 from tests.mutants.client._patches import leaves_unchanged

@@ -1,8 +1,8 @@
 """Broken rules of answering from copies, by their numbers."""
 
-from qunfs.delegation.copies import Copies
 from qunfs.delegation.holder import Holder
-from qunfs.delegation.lease_lifecycle import Tenure
+from qunfs.delegation.lease_lifecycle import LeaseLifecycle
+from qunfs.delegation.object_copies import Copies
 from qunfs.protocol.client.state_machine import Client
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
@@ -14,7 +14,7 @@ TESTS = "tests/delegation/test_answering.py"
 @mutant("1: the lease is valid", WHERE, f"{TESTS}::test_an_expired_lease_answers_nothing")
 def leases_never_expire() -> None:
     """A holder that is cut off goes on answering."""
-    replace(Tenure.is_valid, lambda self, *_: bool(self.lease))
+    replace(LeaseLifecycle.is_valid, lambda self, *_: bool(self.lease))
 
 
 @mutant("2: replicas have agreed lately", WHERE, f"{TESTS}::test_old_copies_are_compared")

@@ -3,11 +3,11 @@
 import msgpack
 
 from qunfs.delegation import commit_timestamps, conflicts
-from qunfs.delegation.backlog import Backlog
 from qunfs.delegation.holder import Holder
+from qunfs.delegation.write_back_queue import Backlog
 from qunfs.objects.contents import COMMIT
 from qunfs.protocol.model.packing import pack
-from qunfs.vfs.write_back import Outbox
+from qunfs.vfs.write_back import QueuedBlockUploader
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -25,7 +25,7 @@ def old_chains_are_tried() -> None:
 @mutant("3: old blocks are stored again", WHERE, OLD)
 def old_commits_stay() -> None:
     """The queue never moves again."""
-    replace(Outbox._hold_stale, lambda _self, commits: [entry for entry in commits if entry.is_held])
+    replace(QueuedBlockUploader._hold_stale, lambda _self, commits: [entry for entry in commits if entry.is_held])
 
 
 @mutant("4: a commit needs an old root", WHERE, f"{TESTS}::test_a_late_commit_without_an_old_root_replaces_nothing")

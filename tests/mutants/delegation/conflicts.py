@@ -2,18 +2,18 @@
 
 from dataclasses import replace as changed
 
-from qunfs.delegation import backlog, conflicts
-from qunfs.delegation.sender import Sender
+from qunfs.delegation import conflicts, write_back_queue
+from qunfs.delegation.write_back_sender import Sender
 from qunfs.nfs.calls import Procedures
 from qunfs.objects.lease import take
 from qunfs.protocol.client import update
-from qunfs.protocol.client.recall import Recalls
+from qunfs.protocol.client.lease_recall import Recalls
 from qunfs.protocol.client.state_machine import Client, Completion
 from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model import lease, private_ids
 from qunfs.protocol.model.errors import OutcomeUnknown
 from qunfs.protocol.model.operation import CHAIN
-from qunfs.protocol.replica import admission, full_disk, marks
+from qunfs.protocol.replica import admission, delegation_checks, full_disk
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
@@ -32,7 +32,7 @@ SAYS_NOTHING = f"{OUTCOMES}::test_a_refusal_after_an_attempt_without_replies_say
 @mutant("a stake must be undisturbed", WHERE, LEAVES)
 def stakes_ignored() -> None:
     """A late journal destroys what others have written."""
-    returns(marks.is_in_conflict, False)
+    returns(delegation_checks.is_in_conflict, False)
 
 
 @mutant("a rename has what it replaces at stake", WHERE, LEAVES)
@@ -56,7 +56,7 @@ def late_guards_kept() -> None:
 @mutant("locks are no change", WHERE, f"{TESTS}::test_locks_are_no_conflict")
 def locks_disturb() -> None:
     """A reader's lock makes another mount lose its updates."""
-    replace(marks._without_reserved, lambda rows: rows, inside=marks.note_disturbance)
+    replace(delegation_checks._without_reserved, lambda rows: rows, inside=delegation_checks.note_disturbance)
 
 
 @mutant("an undisturbed mark is not taken", WHERE, f"{TESTS}::test_a_mount_takes_no_object_that_it_fails_to_change")
@@ -99,7 +99,7 @@ def writes_follow_a_refused_creation() -> None:
 )
 def chains_live_in_their_members() -> None:
     """A chain's answer is buried with a file that it has removed."""
-    returns(lease.home_of_chains, 0, inside=backlog.Backlog.chain)
+    returns(lease.home_of_chains, 0, inside=write_back_queue.Backlog.chain)
 
 
 @mutant("that home may be new on full disks", CHAINS, f"{TESTS}::test_a_first_chain_can_remove_on_full_disks")

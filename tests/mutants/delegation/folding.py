@@ -1,7 +1,7 @@
 """Broken rules of folding."""
 
 from qunfs.delegation import update_merging
-from qunfs.delegation.backlog import Backlog
+from qunfs.delegation.write_back_queue import Backlog
 from qunfs.objects import naming
 from qunfs.protocol.client import update
 from qunfs.protocol.store.interface import Overlay

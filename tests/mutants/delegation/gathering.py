@@ -1,10 +1,10 @@
 """Broken rules of gathering, by their numbers."""
 
-from qunfs.delegation import caching_client, conflicts, holder, sender
-from qunfs.delegation.backlog import Backlog
+from qunfs.delegation import caching_client, conflicts, holder, write_back_sender
 from qunfs.delegation.holder import Holder, Mode
-from qunfs.delegation.lease_lifecycle import Tenure
-from qunfs.delegation.sender import Sender
+from qunfs.delegation.lease_lifecycle import LeaseLifecycle
+from qunfs.delegation.write_back_queue import Backlog
+from qunfs.delegation.write_back_sender import Sender
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.errors import OperationRefused
@@ -51,7 +51,7 @@ def backlog_outlasts_the_lease() -> None:
 @mutant("2: by recent chains", WHERE, f"{TESTS}::test_one_quick_chain_does_not_let_the_backlog_swell")
 def slow_chains_forgotten() -> None:
     """Only the last chain's time counts."""
-    sender._FADING = 0.0
+    write_back_sender._FADING = 0.0
 
 
 @mutant("2: an update waits for room", WHERE, f"{TESTS}::test_a_full_backlog_need_not_be_empty_first")
@@ -105,7 +105,7 @@ def full_journal_kept() -> None:
 @mutant("5: other answers end the lease", WHERE, f"{TESTS}::test_other_answers_end_the_lease")
 def digests_ignored() -> None:
     """Copies serve on although replicas disagree."""
-    returns(Tenure.end, None, inside=Holder._chain_ended)
+    returns(LeaseLifecycle.end, None, inside=Holder._chain_ended)
 
 
 @mutant("6: both files are kept", WHERE, f"{TESTS}::test_both_files_of_one_name_are_kept")

@@ -1,10 +1,10 @@
 """Broken rules of groups, by their numbers."""
 
-from qunfs.protocol.client import group
+from qunfs.protocol.client import update_batching
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model import operation
 from qunfs.protocol.model.operation import Code
-from qunfs.protocol.replica import admission, duplicates, execution
+from qunfs.protocol.replica import admission, duplicate_requests, execution
 from qunfs.protocol.replica.execution import Execution
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -17,13 +17,13 @@ TESTS = "tests/delegation/test_groups.py"
 @mutant("1: at most 32 members", WHERE, f"{TESTS}::test_groups_are_bounded")
 def members_of_any_number() -> None:
     """Clients send groups that replicas do not parse."""
-    group.MEMBERS_MAX = 1 << 30
+    update_batching.MEMBERS_MAX = 1 << 30
 
 
 @mutant("1: at most 64 KiB", WHERE, f"{TESTS}::test_groups_are_bounded")
 def members_of_any_length() -> None:
     """A group's argument may be too long."""
-    group.BYTES_MAX = 1 << 30
+    update_batching.BYTES_MAX = 1 << 30
 
 
 @mutant("2: members run in order", WHERE, f"{TESTS}::test_members_run_in_order")
@@ -75,7 +75,7 @@ def groups_not_remembered() -> None:
     def forgetting(real, method, update, client, time, views, *rest):
         run = real(method, update, client, time, views, *rest)
         if update.members:
-            views[update.home].delete(duplicates.key_of(client, update.session))
+            views[update.home].delete(duplicate_requests.key_of(client, update.session))
         return run
 
     wrap(execution.run_update, forgetting)
@@ -90,7 +90,7 @@ def strangers_join_groups() -> None:
 @mutant("6: full disks stop only what grows", WHERE, f"{TESTS}::test_full_disks_stop_only_the_members_that_need_room")
 def full_disks_stop_whole_groups() -> None:
     """A removal fails beside a creation."""
-    returns(operation.Registry.grows, False, inside=group._needing_no_room)
+    returns(operation.Registry.grows, False, inside=update_batching._needing_no_room)
 
 
 @mutant("a chain stops at a failure", WHERE, f"{TESTS}::test_a_chain_stops_at_a_failure")

@@ -3,12 +3,12 @@
 from math import inf
 
 from qunfs.delegation import lease_lifecycle
-from qunfs.delegation.lease_lifecycle import Tenure
+from qunfs.delegation.lease_lifecycle import LeaseLifecycle
 from qunfs.objects import lease as lease_object
 from qunfs.protocol.client import holder_timeout
 from qunfs.protocol.client.holder_timeout import HolderTimeout
-from qunfs.protocol.client.passes import Patience
-from qunfs.protocol.client.recall import Recalls
+from qunfs.protocol.client.lease_exemptions import LeaseWaitBudget
+from qunfs.protocol.client.lease_recall import Recalls
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -19,7 +19,7 @@ TEST = "tests/delegation/test_heartbeats.py::test_"
 @mutant("1: a slow holder sends heartbeats", WHERE, f"{TEST}a_slow_holder_is_waited_for")
 def no_heartbeats() -> None:
     """A slow holder looks dead."""
-    returns(Tenure.heartbeat_due, None)
+    returns(LeaseLifecycle.heartbeat_due, None)
 
 
 @mutant("1: nobody else does", WHERE, f"{TEST}only_the_holder_sends_heartbeats")
@@ -49,7 +49,7 @@ def writers_poll_with_updates() -> None:
 @mutant("3: the extension is bounded", WHERE, f"{TEST}new_leases_do_not_renew_the_budget")
 def endless_heartbeats() -> None:
     """A malevolent holder blocks others forever."""
-    returns(Patience.spend, None, inside=HolderTimeout.has_expired)
+    returns(LeaseWaitBudget.spend, None, inside=HolderTimeout.has_expired)
 
 
 @mutant("4: a slow holder backs off", WHERE, f"{TEST}a_holder_that_is_always_slow_never_uses_up_the_budget")

@@ -2,7 +2,7 @@
 
 from dataclasses import replace as changed
 
-from qunfs.delegation import backlog
+from qunfs.delegation import write_back_queue
 from qunfs.protocol.model import lease
 from qunfs.protocol.replica import execution
 from tests.mutants.mutant import mutant
@@ -28,7 +28,7 @@ def chains_misname_their_homes() -> None:
         objects = tuple((obj, "counter" if obj == sending.home else kind) for obj, kind in call.objects)
         return changed(call, objects=objects)
 
-    wrap(backlog._call_of, misnamed)
+    wrap(write_back_queue._call_of, misnamed)
 
 
 @mutant("a chain gives its home that type", IDS, f"{TESTS}::test_a_chain_leaves_its_home_with_the_type_of_leases")

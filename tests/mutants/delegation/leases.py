@@ -1,11 +1,11 @@
 """Broken rules of leases, by their numbers."""
 
 from qunfs.delegation import lease_lifecycle
-from qunfs.delegation.copies import Copies
 from qunfs.delegation.holder import Holder
-from qunfs.delegation.lease_lifecycle import Tenure
+from qunfs.delegation.lease_lifecycle import LeaseLifecycle
+from qunfs.delegation.object_copies import Copies
 from qunfs.objects import lease as lease_object
-from qunfs.protocol.client.recall import Recalls
+from qunfs.protocol.client.lease_recall import Recalls
 from qunfs.protocol.replica import admission
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -35,31 +35,31 @@ def lease_at_once() -> None:
 @mutant("2: at once for write-back", WHERE, f"{TESTS}::test_a_mount_that_writes_back_opens_a_lease_at_once")
 def write_back_begins_late() -> None:
     """The first 16 updates wait for the replicas."""
-    wrap(Tenure.wants_lease, lambda real, self, now, writes_back=False: real(self, now))
+    wrap(LeaseLifecycle.wants_lease, lambda real, self, now, writes_back=False: real(self, now))
 
 
 @mutant("2: the last lease is recalled first", WHERE, f"{TESTS}::test_a_twin_waits_for_the_last_lease")
 def last_lease_not_recalled() -> None:
     """A lease is opened while its predecessor is in use."""
-    returns(Recalls.wait_for, (), inside=Tenure.hold)
+    returns(Recalls.wait_for, (), inside=LeaseLifecycle.hold)
 
 
 @mutant("3: a lease counts from the query", WHERE, f"{TESTS}::test_a_late_answer_does_not_prolong_a_lease")
 def lease_counts_from_the_answer() -> None:
     """A late answer prolongs a lease."""
-    wrap(Tenure._renew, lambda real, self, *_: real(self, self._context.now(), self._context.wall_ns()))
+    wrap(LeaseLifecycle._renew, lambda real, self, *_: real(self, self._context.now(), self._context.wall_ns()))
 
 
 @mutant("3: both clocks must agree", WHERE, f"{TESTS}::test_either_clock_ends_a_lease")
 def lease_ignores_the_wall_clock() -> None:
     """A lease outlasts a suspend."""
-    wrap(Tenure.is_valid, lambda real, self, now, wall_ns: real(self, now, self._checked_ns))
+    wrap(LeaseLifecycle.is_valid, lambda real, self, now, wall_ns: real(self, now, self._checked_ns))
 
 
 @mutant("3: both clocks must agree", WHERE, f"{TESTS}::test_either_clock_ends_a_lease")
 def lease_ignores_the_monotonic_clock() -> None:
     """Setting the clock back prolongs a lease."""
-    wrap(Tenure.is_valid, lambda real, self, now, wall_ns: real(self, 0.0, wall_ns))
+    wrap(LeaseLifecycle.is_valid, lambda real, self, now, wall_ns: real(self, 0.0, wall_ns))
 
 
 @mutant("4: a recall ends the lease", WHERE, f"{TESTS}::test_a_recalled_lease_is_returned")
@@ -83,10 +83,10 @@ def lease_returned_before_the_backlog() -> None:
 @mutant("4: an idle lease is returned", WHERE, f"{TESTS}::test_an_idle_lease_is_returned")
 def idle_leases_kept() -> None:
     """An idle mount queries for ever."""
-    returns(Tenure._is_idle, False)
+    returns(LeaseLifecycle._is_idle, False)
 
 
 @mutant("5: a pause after a recall", WHERE, f"{TESTS}::test_pauses_after_recalls_double")
 def no_pause_after_a_recall() -> None:
     """A new lease follows at once."""
-    returns(Tenure.pause, None)
+    returns(LeaseLifecycle.pause, None)

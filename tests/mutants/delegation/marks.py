@@ -7,7 +7,7 @@ from qunfs.objects import permissions
 from qunfs.objects.invocation import Invocation
 from qunfs.protocol.model import lease
 from qunfs.protocol.model.operation import Code
-from qunfs.protocol.replica import execution, marks
+from qunfs.protocol.replica import delegation_checks, execution
 from qunfs.protocol.replica.execution import Execution
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -50,7 +50,7 @@ def large_objects_taken() -> None:
 @mutant("3: an update needs a pass", WHERE, f"{TESTS}::test_which_pass_is_good")
 def marks_ignored() -> None:
     """Nobody is told DELEGATED."""
-    returns(marks.in_the_way, b"")
+    returns(delegation_checks.in_the_way, b"")
 
 
 @mutant("3: an update needs a pass", WHERE, f"{TESTS}::test_which_pass_is_good")
@@ -62,7 +62,10 @@ def old_passes_last() -> None:
 @mutant("4: reports have what changed", WHERE, f"{TESTS}::test_reports_keep_copies_current")
 def reports_lack_removals() -> None:
     """Deleted rows stay in the copy."""
-    wrap(marks._written, lambda real, *args: {key: row for key, row in real(*args).items() if row is not None})
+    wrap(
+        delegation_checks._written,
+        lambda real, *args: {key: row for key, row in real(*args).items() if row is not None},
+    )
 
 
 @mutant("4: an unknown outcome drops copies", WHERE, f"{TESTS}::test_a_cancelled_update_drops_its_copies")
@@ -80,7 +83,7 @@ def cancelled_members_forgotten() -> None:
 @mutant("5: changes of others are flagged", WHERE, f"{TESTS}::test_a_disturbed_object_is_not_reported")
 def disturbance_unflagged() -> None:
     """Reports confirm an outdated copy."""
-    returns(marks.note_disturbance, None)
+    returns(delegation_checks.note_disturbance, None)
 
 
 @mutant("5: a flagged mark stays", WHERE, f"{TESTS}::test_a_disturbed_object_is_still_recalled")
@@ -93,7 +96,7 @@ def flagged_marks_ignored() -> None:
             {obj: view for obj, view in views.items() if len(view.get(lease.MARK_KEY) or b"") == lease.LEASE_BYTES},
         )
 
-    wrap(marks.in_the_way, unflagged)
+    wrap(delegation_checks.in_the_way, unflagged)
 
 
 @mutant("6: queries ignore marks", WHERE, f"{TESTS}::test_readers_do_not_recall")
@@ -101,7 +104,7 @@ def marks_stop_queries() -> None:
     """Readers are told DELEGATED."""
 
     def heeding(real, method, query, views):
-        leases = marks.in_the_way(query, views)
+        leases = delegation_checks.in_the_way(query, views)
         return Execution(Code.DELEGATED, leases, False) if leases else real(method, query, views)
 
     wrap(execution.run_query, heeding)

@@ -3,13 +3,13 @@
 from math import inf
 
 from qunfs.delegation import lease_lifecycle
-from qunfs.delegation.lease_lifecycle import Tenure
+from qunfs.delegation.lease_lifecycle import LeaseLifecycle
 from qunfs.objects import lease as lease_object
 from qunfs.protocol.client import query
-from qunfs.protocol.client.flushes import Flush
-from qunfs.protocol.client.passes import Moment, Patience, ReadPasses
+from qunfs.protocol.client.lease_exemptions import DualClockReading, FlushWaitExemptions, LeaseWaitBudget
+from qunfs.protocol.client.lease_flushes import LeaseFlushWait
 from qunfs.protocol.client.state_machine import Client
-from qunfs.protocol.model.lease import Stage, object_of
+from qunfs.protocol.model.lease import WriteBackStage, object_of
 from qunfs.protocol.replica import admission, queries
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -33,7 +33,7 @@ def followed_leases_ignored() -> None:
 @mutant("1: the queue is empty first", WHERE, f"{TESTS}::test_the_step_waits_for_the_whole_queue")
 def step_before_the_flush() -> None:
     """The holder says that it writes through while it has a queue."""
-    wrap(Tenure.wants_step, lambda real, self, is_flushed: real(self, True))
+    wrap(LeaseLifecycle.wants_step, lambda real, self, is_flushed: real(self, True))
 
 
 @mutant("1: only the holder takes that step", WHERE, f"{TESTS}::test_only_the_holder_says_that_it_has_flushed")
@@ -65,7 +65,10 @@ def flushes_wait_for_buffers() -> None:
 @mutant("1: no queuing while disks are full", WHERE, f"{TESTS}::test_a_holder_writes_through_while_disks_are_full")
 def readers_wait_for_room() -> None:
     """Readers have to ask when no update can run."""
-    wrap(Tenure.wants_step, lambda real, self, flushed: self._row.stage is not Stage.QUEUING and real(self, flushed))
+    wrap(
+        LeaseLifecycle.wants_step,
+        lambda real, self, flushed: self._row.stage is not WriteBackStage.QUEUING and real(self, flushed),
+    )
 
 
 @mutant("2: the holder outwaits read passes", WHERE, f"{TESTS}::test_no_read_is_stale_while_the_holder_works")
@@ -77,19 +80,25 @@ def queuing_resumes_at_once() -> None:
 @mutant("2: both clocks must agree", WHERE, f"{TESTS}::test_either_clock_ends_a_read_pass")
 def read_passes_ignore_the_wall_clock() -> None:
     """A read pass outlasts a suspend."""
-    wrap(ReadPasses.covers, lambda real, self, lease, began, count: real(self, lease, Moment(began.now, 0), count))
+    wrap(
+        FlushWaitExemptions.covers,
+        lambda real, self, lease, began, count: real(self, lease, DualClockReading(began.now, 0), count),
+    )
 
 
 @mutant("2: both clocks must agree", WHERE, f"{TESTS}::test_either_clock_ends_a_read_pass")
 def read_passes_ignore_the_monotonic_clock() -> None:
     """Setting the clock back prolongs a read pass."""
-    wrap(ReadPasses.covers, lambda real, self, lease, at, count: real(self, lease, Moment(-inf, at.wall_ns), count))
+    wrap(
+        FlushWaitExemptions.covers,
+        lambda real, self, lease, at, count: real(self, lease, DualClockReading(-inf, at.wall_ns), count),
+    )
 
 
 @mutant("3: a pass counts for later queries", WHERE, f"{TESTS}::test_a_pass_says_nothing_of_an_older_answer")
 def late_read_passes_count() -> None:
     """An answer from before a flush passes for one from after it."""
-    wrap(ReadPasses.covers, lambda real, self, lease, began, count: real(self, lease, began, self.count))
+    wrap(FlushWaitExemptions.covers, lambda real, self, lease, began, count: real(self, lease, began, self.count))
 
 
 @mutant("4: longer for a long reader", WHERE, f"{TESTS}::test_a_long_reader_seldom_waits")
@@ -101,7 +110,10 @@ def long_readers_wait_again_and_again() -> None:
 @mutant("4: queuing resumes", WHERE, f"{TESTS}::test_one_read_costs_the_holder_a_few_updates")
 def queuing_never_resumes() -> None:
     """One reader ends write-back."""
-    wrap(Tenure.wants_step, lambda real, self, flushed: self._row.stage is not Stage.THROUGH and real(self, flushed))
+    wrap(
+        LeaseLifecycle.wants_step,
+        lambda real, self, flushed: self._row.stage is not WriteBackStage.THROUGH and real(self, flushed),
+    )
 
 
 @mutant("5: no renewal while asked", WHERE, f"{TESTS}::test_a_holder_that_cannot_flush_stops_relying_on_its_lease")
@@ -112,22 +124,22 @@ def asked_leases_are_renewed() -> None:
         real(self, row)
         self._renew(self._context.now(), self._context.wall_ns())
 
-    wrap(Tenure._follow, follow)
+    wrap(LeaseLifecycle._follow, follow)
 
 
 @mutant("5: a dead holder is waited for once", WHERE, f"{TESTS}::test_a_dead_holder_is_waited_for_once")
 def readers_earn_no_pass() -> None:
     """Every read waits for a dead holder."""
-    returns(ReadPasses.grant_for_good, None)
+    returns(FlushWaitExemptions.grant_for_good, None)
 
 
 @mutant("6: patience is bounded", WHERE, f"{TESTS}::test_patience_with_a_slow_holder_ends")
 def endless_patience_with_flushes() -> None:
     """A malevolent holder delays every read."""
-    returns(Patience.is_left, True, inside=Flush.wait)
+    returns(LeaseWaitBudget.is_left, True, inside=LeaseFlushWait.wait)
 
 
 @mutant("7: a scan waits once", WHERE, f"{TESTS}::test_a_scan_asks_once")
 def scans_keep_asking() -> None:
     """A dump makes holders write through until it ends."""
-    returns(ReadPasses.grant_for_good, None, inside=Flush.wait)
+    returns(FlushWaitExemptions.grant_for_good, None, inside=LeaseFlushWait.wait)

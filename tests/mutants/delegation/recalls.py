@@ -2,8 +2,8 @@
 
 from qunfs.protocol.client import holder_timeout
 from qunfs.protocol.client.holder_timeout import HolderTimeout
-from qunfs.protocol.client.passes import Passes
-from qunfs.protocol.client.recall import Recalls
+from qunfs.protocol.client.lease_exemptions import Passes
+from qunfs.protocol.client.lease_recall import Recalls
 from qunfs.protocol.model import lease
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns

@@ -1,7 +1,7 @@
 """Broken rules of asking, by their numbers."""
 
 from qunfs.locks import recall_tracker
-from qunfs.locks.keeper import ClaimKeeper
+from qunfs.locks.claim_keeper import ClaimKeeper
 from qunfs.locks.locker import Locker
 from qunfs.objects import locks
 from qunfs.protocol.model import lease

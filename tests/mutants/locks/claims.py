@@ -5,14 +5,14 @@ from unittest.mock import ANY
 from qunfs.daemons import upkeep_run
 from qunfs.fsck import removed_objects
 from qunfs.locks import ranges
+from qunfs.locks.claim_keeper import ClaimKeeper
 from qunfs.locks.competing_claims import CompetingClaims
-from qunfs.locks.keeper import ClaimKeeper
 from qunfs.objects import attributes, fsck_methods, locks, unlinked_files
 from qunfs.objects.ids import is_file
 from qunfs.protocol.model.removal import make_final
 from qunfs.upkeep.schedule import JobRecord
 from qunfs.vfs import change_check
-from qunfs.vfs.locking import FileLocks
+from qunfs.vfs.lock_coherence import FileLocks
 from qunfs.vfs.write_back import WriteBack
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -32,13 +32,13 @@ async def _nothing(*_: object) -> None:
 @mutant("1: claims do not exclude each other", WHERE, f"{RULES}::test_ranges_and_kinds_exclude_as_on_one_machine")
 def wishes_are_always_granted() -> None:
     """Replicas give a range to two claims."""
-    returns(locks._File.is_free, True, inside=locks._File.serve)
+    returns(locks._FileLockState.is_free, True, inside=locks._FileLockState.serve)
 
 
 @mutant("1: nor by their own word", WHERE, f"{HARD}::test_a_claim_cannot_say_that_it_holds_what_another_does")
 def claims_hold_what_they_say() -> None:
     """A client takes a range by publishing that it has it."""
-    returns(locks._File.is_free, True, inside=locks.publish)
+    returns(locks._FileLockState.is_free, True, inside=locks.publish)
 
 
 @mutant("1: only its client publishes", WHERE, f"{RULES}::test_a_claim_is_its_clients_alone")
@@ -50,13 +50,13 @@ def anybody_publishes_any_claim() -> None:
 @mutant("1: the user may open the file", WHERE, f"{RULES}::test_who_may_not_open_a_file_cannot_hold_it_up")
 def anybody_claims_any_file() -> None:
     """A client holds up, and breaks the locks of, files that it cannot read."""
-    returns(locks._File.may_open, True)
+    returns(locks._FileLockState.may_open, True)
 
 
 @mutant("1: claims are bounded", WHERE, f"{RULES}::test_claims_are_bounded_and_dead_ones_make_room")
 def claims_without_number() -> None:
     """A client makes a file's object grow."""
-    returns(locks._File.has_room, True)
+    returns(locks._FileLockState.has_room, True)
 
 
 @mutant("1: so are their ranges", WHERE, f"{HARD}::test_the_spans_of_a_claim_are_bounded")
@@ -80,7 +80,7 @@ def idle_claims_stay() -> None:
 @mutant("3: claims are served in turn", WHERE, f"{RULES}::test_a_waiter_does_not_starve_behind_a_loop")
 def the_last_holder_is_served_first() -> None:
     """A mount that locks in a loop keeps the lock."""
-    wrap(locks._File.serve, lambda real, self, last: real(self, last[:-1]))
+    wrap(locks._FileLockState.serve, lambda real, self, last: real(self, last[:-1]))
 
 
 @mutant(
@@ -156,7 +156,7 @@ def removals_end_claims() -> None:
 @mutant("6: the file ends with the last", WHERE, f"{REMOVED}::test_a_removed_file_is_final_with_its_last_claim")
 def nameless_files_never_end() -> None:
     """No lock file is ever buried."""
-    returns(unlinked_files.end_unless_claimed, None, inside=locks._File.write)
+    returns(unlinked_files.end_unless_claimed, None, inside=locks._FileLockState.write)
 
 
 @mutant("6: which lingers", WHERE, f"{REMOVED}::test_who_opened_a_lock_file_just_before_its_removal_gets_the_lock")

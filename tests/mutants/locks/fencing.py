@@ -5,15 +5,15 @@ from collections.abc import Callable
 from typing import Any
 
 from qunfs.locks import recall_tracker
+from qunfs.locks.claim_keeper import ClaimKeeper
 from qunfs.locks.claim_validity import ClaimValidity
 from qunfs.locks.fence import Fence
 from qunfs.locks.interfaces import ClockReading
-from qunfs.locks.keeper import ClaimKeeper
 from qunfs.locks.locker import Locker
 from qunfs.locks.recall_mailbox import RELY_S, RecallMailbox
 from qunfs.objects import locks, revocations
 from qunfs.objects.lock_names import badge_of
-from qunfs.protocol.client.group import Group
+from qunfs.protocol.client.update_batching import Group
 from qunfs.protocol.model.operation import Context
 from qunfs.vfs.files import FileTable
 from tests.mutants.locks.claims import HARD, RULES, _nothing

@@ -2,9 +2,9 @@
 
 from qunfs.mirror import namespace
 from qunfs.mirror.copy_progress import CopyProgress
+from qunfs.mirror.incremental_copy import FIRST, Copier, ObjectPage
 from qunfs.mirror.namespace import Mirror
-from qunfs.mirror.passes import FIRST, Copier, Page
-from qunfs.protocol.model import news
+from qunfs.protocol.model import change_feed_pages
 from qunfs.protocol.model.quorum import threshold
 from qunfs.resize.objects import ObjectMover
 from tests.mutants.mutant import mutant
@@ -90,7 +90,7 @@ def the_mirror_stops_at_a_changed_page() -> None:
 @mutant("a removed object is not patched", LARGE, f"{TESTS}an_object_is_removed_between_two_pages")
 def removed_objects_are_patched() -> None:
     """The first pages of a removed object stay."""
-    returns(Page.copied_version, b"", inside=Copier._patch)
+    returns(ObjectPage.copied_version, b"", inside=Copier._patch)
 
 
 @mutant("a half-copied value is not patched", LARGE, f"{TESTS}a_resize_does_not_patch_a_value_that_is_half_copied")
@@ -169,4 +169,4 @@ def any_restart_empties_the_mirror() -> None:
 @mutant("a log that has gone back is another one", FILE, f"{TESTS}a_log_that_has_gone_back_is_another_log")
 def logs_may_go_back() -> None:
     """A restore of machines with their memory goes unnoticed."""
-    wrap(news.is_same_log, lambda real, one, other: real(one, other) or real(other, one))
+    wrap(change_feed_pages.is_same_log, lambda real, one, other: real(one, other) or real(other, one))

@@ -3,12 +3,12 @@
 import math
 
 from qunfs.objects import resize_methods
-from qunfs.protocol.model import news
-from qunfs.protocol.replica import admission, holds, state_machine
-from qunfs.protocol.replica import news as listing
-from qunfs.protocol.replica.holds import Holds
+from qunfs.protocol.model import change_feed_pages
+from qunfs.protocol.replica import admission, state_machine, update_pauses
+from qunfs.protocol.replica import change_feed_replies as listing
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.state_machine import Replica
+from qunfs.protocol.replica.update_pauses import UpdatePauses
 from qunfs.protocol.store import row_log
 from qunfs.protocol.store.row_log import RowLog
 from tests.mutants.mirror.passes import HOLDS, LARGE, PASSES, TESTS
@@ -26,13 +26,13 @@ def reading_empties_the_ring() -> None:
         log._keys.clear()
         return page
 
-    wrap(news.ChangeLog.news, consume)
+    wrap(change_feed_pages.ChangeLog.news, consume)
 
 
 @mutant("the ring is bounded", PASSES, f"{TESTS}a_cursor_that_has_left_the_ring_gets_everything")
 def the_ring_grows_forever() -> None:
     """One snapshot makes a replica run out of memory later."""
-    replace(news.ChangeLog.note, lambda log, key: log._keys.extend(key))
+    replace(change_feed_pages.ChangeLog.note, lambda log, key: log._keys.extend(key))
 
 
 @mutant(
@@ -42,10 +42,10 @@ def old_cursors_skip_ahead() -> None:
     """The mirror misses changes."""
 
     def skip(real, log, cursor, *arguments):
-        began_ns, told, *rest = news._CURSOR.unpack(cursor)
-        return real(log, news._CURSOR.pack(began_ns, max(told, log._first), *rest), *arguments)
+        began_ns, told, *rest = change_feed_pages._CURSOR.unpack(cursor)
+        return real(log, change_feed_pages._CURSOR.pack(began_ns, max(told, log._first), *rest), *arguments)
 
-    wrap(news.ChangeLog.news, skip)
+    wrap(change_feed_pages.ChangeLog.news, skip)
 
 
 @mutant("only root gets lists", PASSES, f"{TESTS}only_root_may_ask[lists]")
@@ -151,7 +151,7 @@ def holds_delay_repairs() -> None:
 @mutant("a hold expires", HOLDS, f"{TESTS}a_hold_expires_and_cannot_be_extended")
 def holds_never_expire() -> None:
     """A taker that dies stops all writers."""
-    returns(Holds.is_overdue, False)
+    returns(UpdatePauses.is_overdue, False)
 
 
 @mutant("a hold cannot be extended", HOLDS, f"{TESTS}a_hold_expires_and_cannot_be_extended")
@@ -162,7 +162,7 @@ def holds_can_be_extended() -> None:
         state.link = None
         real(state, *arguments)
 
-    wrap(Holds.begin, begin)
+    wrap(UpdatePauses.begin, begin)
 
 
 @mutant("only its own connection ends a hold", HOLDS, f"{TESTS}only_its_own_connection_ends_a_hold")
@@ -190,18 +190,18 @@ def holds_follow_at_once() -> None:
         real(state, now)
         state._next = now
 
-    wrap(Holds.end, end)
+    wrap(UpdatePauses.end, end)
 
 
 @mutant("holds get a fiftieth of the time", HOLDS, f"{TESTS}all_holds_share_a_budget")
 def holds_have_no_budget() -> None:
     """An admin client stops writers for half of the time."""
-    assert holds.SHARE
-    holds.SHARE = 1.0
+    assert update_pauses.SHARE
+    update_pauses.SHARE = 1.0
 
 
 @mutant("at most 5 s can be saved up", HOLDS, f"{TESTS}all_holds_share_a_budget")
 def the_budget_for_holds_piles_up() -> None:
     """A quiet day pays for half an hour of holds."""
-    assert holds.BURST_S
-    holds.BURST_S = 1000000.0
+    assert update_pauses.BURST_S
+    update_pauses.BURST_S = 1000000.0

@@ -5,7 +5,7 @@ from qunfs.nfs.calls import Procedures
 from qunfs.objects import receipts
 from qunfs.objects.invocation import Node
 from qunfs.objects.state import RECEIPT_ROWS
-from qunfs.protocol.replica import marks
+from qunfs.protocol.replica import delegation_checks
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
@@ -74,7 +74,7 @@ def receipts_outlive_directories() -> None:
 @mutant("reports have no receipts", WHERE, f"{TESTS}::test_a_directory_with_many_can_be_taken_and_its_copy_has_none")
 def receipts_are_reported() -> None:
     """They push names out of the holder's memory."""
-    replace(marks._without_reserved, lambda rows: rows)
+    replace(delegation_checks._without_reserved, lambda rows: rows)
 
 
 @mutant("only replicas know receipts", WHERE, f"{REPEATS}::test_with_a_delegation")

@@ -2,8 +2,8 @@
 
 from qunfs.protocol.replica import acceptance, object_sync
 from qunfs.protocol.replica.object_sync import Job, Synchroniser
-from qunfs.protocol.replica.parking import Parking
 from qunfs.protocol.replica.state_machine import Replica
+from qunfs.protocol.replica.waiting_requests import Parking
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered, latest_call

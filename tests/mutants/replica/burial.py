@@ -1,6 +1,6 @@
 """Broken burial: what replicas and clients do about dead objects."""
 
-from qunfs.protocol.client import gone, repair
+from qunfs.protocol.client import removal_check, repair
 from qunfs.protocol.client.history_read import Reading
 from qunfs.protocol.client.update import _UpdateAttempts
 from qunfs.protocol.client.update_round import UpdateRound
@@ -8,10 +8,10 @@ from qunfs.protocol.model import parsing
 from qunfs.protocol.model.history import ZERO_HISTORY
 from qunfs.protocol.model.messages import RecallReply
 from qunfs.protocol.model.operation import FINAL_KEY
-from qunfs.protocol.replica import acceptance, closing, execution, learning_rule
-from qunfs.protocol.replica.burial import Burial
-from qunfs.protocol.replica.closing import Witnesses
-from qunfs.protocol.replica.learning import Learning
+from qunfs.protocol.replica import acceptance, execution, reaping_rule, rebuild_rule
+from qunfs.protocol.replica.reaping import RemovedObjectReaper
+from qunfs.protocol.replica.reaping_rule import RemovalReports
+from qunfs.protocol.replica.replica_rebuild import Learning
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.protocol.store.versions import VersionStore
 from tests.mutants.mutant import mutant
@@ -40,7 +40,7 @@ def final_versions_are_built_on() -> None:
 )
 def missed_removals_stay_missed() -> None:
     """A replica that was down believes a removed file to be there."""
-    returns(closing.take_missed_removals, 0)
+    returns(reaping_rule.take_missed_removals, 0)
 
 
 @mutant("what is left out has no effect", DEAD, f"{RULES}::test_leaving_out_a_live_object_changes_nothing")
@@ -58,7 +58,9 @@ def homes_may_be_left_out() -> None:
 @mutant("only a base is closed", DEAD, f"{RULES}::test_a_removal_that_may_still_lose_closes_nothing")
 def final_heads_are_closed() -> None:
     """A removal is taken for good as soon as it is accepted."""
-    replace(closing.is_closed, lambda store, obj, before: closing.is_due(store, obj, store.history(obj), before))
+    replace(
+        reaping_rule.is_closed, lambda store, obj, before: reaping_rule.is_due(store, obj, store.history(obj), before)
+    )
 
 
 @mutant(
@@ -68,32 +70,36 @@ def final_heads_are_closed() -> None:
 )
 def closing_proves_nothing_to_siblings() -> None:
     """The file is buried, and the directory needs it for a repair."""
-    returns(acceptance.prove_elsewhere, None, inside=Burial._close)
+    returns(acceptance.prove_elsewhere, None, inside=RemovedObjectReaper._close)
 
 
 @mutant("closing waits for bury_after", DEAD, f"{RULES}::test_nothing_is_closed_before_its_time")
 def closed_at_once() -> None:
     """The answers in a removed object are lost while clients still ask for them."""
-    replace(closing.due_before, lambda _limits, wall_ns: wall_ns)
+    replace(reaping_rule.due_before, lambda _limits, wall_ns: wall_ns)
 
 
 @mutant("a quorum has closed", DEAD, f"{RULES}::test_nothing_is_buried_before_a_quorum_has_closed_it")
 def few_closers_bury() -> None:
     """b+1 that have closed an object are enough."""
-    wrap(Witnesses.allow_burial, lambda real, it, obj: real(it, obj) or it._quorums.exceeds_malevolent(it.closed(obj)))
+    wrap(
+        RemovalReports.allow_burial,
+        lambda real, it, obj: real(it, obj) or it._quorums.exceeds_malevolent(it.closed(obj)),
+    )
 
 
 @mutant("b+1 have buried", DEAD, f"{RULES}::test_a_liar_buries_nothing")
 def one_tombstone_buries() -> None:
     """A liar has a live object buried."""
-    replace(Witnesses.show_burial, lambda it, obj: obj in it._buried)
+    replace(RemovalReports.show_burial, lambda it, obj: obj in it._buried)
 
 
 @mutant("witnesses know the same lives", DEAD, f"{RULES}::test_what_is_said_under_other_lives_buries_nothing")
 def closers_of_any_life() -> None:
     """The word of a server counts although it has lost its disk since."""
     wrap(
-        Burial.told, lambda real, it, server, number, reply: real(it, server, number, reply._replace(lives=it._lives()))
+        RemovedObjectReaper.told,
+        lambda real, it, server, number, reply: real(it, server, number, reply._replace(lives=it._lives())),
     )
 
 
@@ -104,7 +110,7 @@ def tombstones_are_erased() -> None:
     def unused(real, store, obj):
         try:
             return real(store, obj)
-        except closing.ObjectDamaged:
+        except reaping_rule.ObjectDamaged:
             return ZERO_HISTORY
 
     wrap(VersionStore.history, unused)
@@ -113,7 +119,7 @@ def tombstones_are_erased() -> None:
 @mutant("all objects are asked about", DEAD, f"{RULES}::test_a_removed_file_is_buried_everywhere_and_a_live_one_is_not")
 def only_removed_objects_are_asked_about() -> None:
     """A server that has missed a removal keeps the file."""
-    returns(VersionStore.roll, ([], False), inside=Burial._next_page)
+    returns(VersionStore.roll, ([], False), inside=RemovedObjectReaper._next_page)
 
 
 REJOINS = f"{RULES}::test_a_server_that_lost_its_disk_rejoins_those_that_have_closed_or_buried"
@@ -122,26 +128,26 @@ REJOINS = f"{RULES}::test_a_server_that_lost_its_disk_rejoins_those_that_have_cl
 @mutant("a learner buries", DEAD, REJOINS)
 def learners_ignore_tombstones() -> None:
     """It waits for histories that nobody has."""
-    returns(Witnesses.show_burial, False, inside=Learning._take_page)
+    returns(RemovalReports.show_burial, False, inside=Learning._take_page)
 
 
 @mutant("a learner closes", DEAD, REJOINS)
 def learners_ignore_closers() -> None:
     """It waits for a quorum of histories, and the others for it."""
-    returns(learning_rule.found_closed, None)
+    returns(rebuild_rule.found_closed, None)
 
 
 @mutant("a learner renews what is closed", DEAD, f"{RULES}::test_a_learner_takes_no_record_from_a_liar_that_has_closed")
 def learners_take_a_closers_record() -> None:
     """A correct server holds, and vouches for, a record that a liar has made up."""
-    replace(learning_rule._renewal, lambda _obj, shown: shown)
+    replace(rebuild_rule._renewal, lambda _obj, shown: shown)
 
 
 @mutant("t+1 say that an object is gone", DEAD, f"{RULES}::test_a_liar_makes_no_file_seem_gone")
 def one_witness_is_enough() -> None:
     """A liar makes a file vanish."""
     wrap(
-        gone._RemovalCheck.__init__,
+        removal_check._RemovalCheck.__init__,
         lambda real, it, quorums, *rest: real(it, Altered(quorums, exceeds_faulty=bool), *rest),
     )
 
@@ -150,7 +156,7 @@ def one_witness_is_enough() -> None:
 def fast_clocks_are_witnesses() -> None:
     """A caller hears that nobody knows, although most replicas have its answer."""
     wrap(
-        gone._RemovalCheck.__init__,
+        removal_check._RemovalCheck.__init__,
         lambda real, it, quorums, *rest: real(it, Altered(quorums, exceeds_faulty=quorums.exceeds_malevolent), *rest),
     )
 
@@ -243,4 +249,4 @@ def buried_without_closing() -> None:
             burial._store = store
 
     wrap(acceptance.prove_elsewhere, lambda real, store, *rest: isinstance(store, Altered) or real(store, *rest))
-    wrap(Burial._close, close)
+    wrap(RemovedObjectReaper._close, close)

@@ -1,7 +1,7 @@
 """Broken execution: repeated requests, the duplicate cache, failed methods and types."""
 
 from qunfs.protocol.model.operation import TYPE_KEY, Code
-from qunfs.protocol.replica import duplicates, execution
+from qunfs.protocol.replica import duplicate_requests, execution
 from qunfs.protocol.replica.execution import Execution
 from qunfs.protocol.replica.state_machine import Replica
 from tests.mutants.mutant import mutant
@@ -37,7 +37,7 @@ def repeats_known_by_history_only() -> None:
 )
 def repeated_operations_run_again() -> None:
     """The duplicate cache is not asked."""
-    returns(duplicates.recall, None)
+    returns(duplicate_requests.recall, None)
 
 
 @mutant("the home object remembers", ONCE, f"{EXECUTION}::test_the_home_remembers_whatever_objects_a_reissue_has")
@@ -58,19 +58,19 @@ def lower_sequences_run() -> None:
         outcome = real(*args)
         return None if outcome and outcome[0] is Code.STALE else outcome
 
-    wrap(duplicates.recall, never_stale)
+    wrap(duplicate_requests.recall, never_stale)
 
 
 @mutant("sessions of one client are told apart", ONCE, f"{EXECUTION}::test_clients_and_sessions_are_told_apart")
 def sessions_not_told_apart() -> None:
     """A client has one entry for all its sessions."""
-    wrap(duplicates.key_of, lambda real, client, session: real(client, bytes(len(session))))
+    wrap(duplicate_requests.key_of, lambda real, client, session: real(client, bytes(len(session))))
 
 
 @mutant("clients are told apart", ONCE, f"{EXECUTION}::test_clients_and_sessions_are_told_apart")
 def clients_not_told_apart() -> None:
     """All clients share their sessions."""
-    wrap(duplicates.key_of, lambda real, client, session: real(0, session))
+    wrap(duplicate_requests.key_of, lambda real, client, session: real(0, session))
 
 
 @mutant(
@@ -80,7 +80,10 @@ def clients_not_told_apart() -> None:
 )
 def others_sessions_are_evicted() -> None:
     """A busy client has the home forget the others."""
-    wrap(duplicates._newest_first, lambda real, home, prefix, lasting: real(home, duplicates._ENTRIES, lasting))
+    wrap(
+        duplicate_requests._newest_first,
+        lambda real, home, prefix, lasting: real(home, duplicate_requests._ENTRIES, lasting),
+    )
 
 
 @mutant(
@@ -90,7 +93,7 @@ def others_sessions_are_evicted() -> None:
 )
 def latest_sessions_are_evicted() -> None:
     """The sessions in use are forgotten."""
-    wrap(duplicates._newest_first, lambda real, *args: real(*args)[::-1])
+    wrap(duplicate_requests._newest_first, lambda real, *args: real(*args)[::-1])
 
 
 @mutant(
@@ -100,7 +103,7 @@ def latest_sessions_are_evicted() -> None:
 )
 def sessions_are_never_evicted() -> None:
     """A client fills the home's state."""
-    returns(duplicates._make_room, None)
+    returns(duplicate_requests._make_room, None)
 
 
 @mutant("a hit is answered as a query", ONCE, f"{EXECUTION}::test_a_repeat_gets_the_answer_and_runs_nothing")

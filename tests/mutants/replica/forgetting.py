@@ -4,17 +4,17 @@ from contextlib import suppress
 from dataclasses import replace as changed
 
 from qunfs.admin import scan_reports as naming
-from qunfs.delegation.backlog import Backlog
-from qunfs.delegation.lease_lifecycle import Tenure
-from qunfs.delegation.sender import Sender
+from qunfs.delegation.lease_lifecycle import LeaseLifecycle
+from qunfs.delegation.write_back_queue import Backlog
+from qunfs.delegation.write_back_sender import Sender
 from qunfs.objects import REGISTRY
 from qunfs.objects.state import ATTRIBUTES_ROW
 from qunfs.protocol.client import update
 from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model import errors
 from qunfs.protocol.model.quorum import ThresholdQuorums
-from qunfs.protocol.replica import admission, duplicates, litter
-from qunfs.protocol.replica.litter import LitterLimit
+from qunfs.protocol.replica import abandoned_record_limit, admission, duplicate_requests
+from qunfs.protocol.replica.abandoned_record_limit import AbandonedRecordLimit
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
@@ -30,19 +30,19 @@ IN_DOUBT = f"{OLD}::test_a_chain_from_the_future_that_is_in_doubt_leaves_with_an
 @mutant("old entries go", ONCE, f"{OLD}::test_old_entries_of_any_client_go_with_a_later_update")
 def old_sessions_stay() -> None:
     """An object keeps the answers of every client that has ever touched it."""
-    returns(duplicates._is_old, False, inside=duplicates._sweep)
+    returns(duplicate_requests._is_old, False, inside=duplicate_requests._sweep)
 
 
 @mutant("a horizon stands for them", ONCE, f"{OLD}::test_an_update_whose_entry_is_dropped_does_not_run_again")
 def forgotten_updates_run_again() -> None:
     """A late retry takes effect twice."""
-    returns(duplicates._horizon, -1)
+    returns(duplicate_requests._horizon, -1)
 
 
 @mutant("each client has a horizon", ONCE, f"{OLD}::test_an_update_whose_entry_is_dropped_does_not_run_again")
 def one_horizon_for_all() -> None:
     """A client that churns sessions makes the updates of others fail."""
-    wrap(duplicates._horizon_key, lambda real, key, lasting: real(bytes(len(key)), lasting))
+    wrap(duplicate_requests._horizon_key, lambda real, key, lasting: real(bytes(len(key)), lasting))
 
 
 @mutant(
@@ -52,19 +52,22 @@ def one_horizon_for_all() -> None:
 )
 def stamps_trust_the_clock() -> None:
     """An update runs twice after a clock was set back."""
-    wrap(duplicates.remember, lambda real, home, key, old, op, *rest: real(home, key, old, Altered(op, since=0), *rest))
+    wrap(
+        duplicate_requests.remember,
+        lambda real, home, key, old, op, *rest: real(home, key, old, Altered(op, since=0), *rest),
+    )
 
 
 @mutant("entries outlast any admitted clock", ONCE, f"{OLD}::test_no_clock_that_is_admitted_drops_what_another_needs")
 def fast_clocks_drop_entries() -> None:
     """A client whose clock is ahead takes the answers of others away."""
-    duplicates.KEPT_US = 1200 * 1_000_000
+    duplicate_requests.KEPT_US = 1200 * 1_000_000
 
 
 @mutant("chains are remembered for a month", ONCE, f"{OLD}::test_a_journal_is_sent_once_after_weeks")
 def chains_are_soon_forgotten() -> None:
     """A mount that comes back the next day loses acknowledged updates."""
-    duplicates.LASTING_US = duplicates.KEPT_US
+    duplicate_requests.LASTING_US = duplicate_requests.KEPT_US
 
 
 @mutant(
@@ -86,7 +89,7 @@ def retries_pass_the_horizon() -> None:
 @mutant("an entry that grows needs room", ONCE, f"{OLD}::test_answers_that_grow_are_kept_for_sixteen_sessions_too")
 def answers_grow_freely() -> None:
     """A client makes many short entries, and then replaces each by a long one."""
-    wrap(duplicates._make_room, lambda real, home, own, *rest: home.get(own) or real(home, own, *rest))
+    wrap(duplicate_requests._make_room, lambda real, home, own, *rest: home.get(own) or real(home, own, *rest))
 
 
 @mutant("no since from the future", ONCE, f"{OLD}::test_no_answer_is_kept_from_the_far_future")
@@ -133,7 +136,7 @@ def refused_chains_stay_in_doubt() -> None:
 @mutant("no update is older than its lease", ONCE, f"{OLD}::test_nothing_is_queued_with_a_clock_that_was_set_back")
 def clocks_that_were_set_back_queue() -> None:
     """A clock that was set back, an outage and a kill lose acknowledged updates."""
-    wrap(Tenure.is_valid, lambda real, self, now, wall_ns: real(self, now, max(wall_ns, self._checked_ns)))
+    wrap(LeaseLifecycle.is_valid, lambda real, self, now, wall_ns: real(self, now, max(wall_ns, self._checked_ns)))
 
 
 @mutant(
@@ -141,22 +144,22 @@ def clocks_that_were_set_back_queue() -> None:
 )
 def leases_follow_the_clock_back() -> None:
     """The next check of the lease makes the wrong time the right one."""
-    real = Tenure.hold
+    real = LeaseLifecycle.hold
 
-    def hold(self: Tenure, credentials):
+    def hold(self: LeaseLifecycle, credentials):
         steps, answer = real(self, credentials), None
         with suppress(StopIteration):
             while True:
                 answer = yield steps.send(answer)
                 self._checked_ns = min(self._checked_ns, self._context.wall_ns())
 
-    Tenure.hold = hold
+    LeaseLifecycle.hold = hold
 
 
 @mutant("1: an id that stays empty counts", LIMIT, ALLOWANCE)
 def litter_without_limit() -> None:
     """Any client fills the disks with records that nobody can remove."""
-    returns(LitterLimit.admits, True)
+    returns(AbandonedRecordLimit.admits, True)
 
 
 @mutant("1: so does a counter outside its range", LIMIT, ALLOWANCE)
@@ -168,7 +171,7 @@ def counters_are_no_litter() -> None:
 @mutant("1: objects do not count", LIMIT, f"{LITTER}::test_real_objects_cost_nothing_even_if_they_are_removed_at_once")
 def files_are_litter() -> None:
     """A client makes one file a second."""
-    returns(LitterLimit._fills, False)
+    returns(AbandonedRecordLimit._fills, False)
 
 
 @mutant(
@@ -178,25 +181,27 @@ def files_are_litter() -> None:
 )
 def repairs_are_litter() -> None:
     """A replica that was down takes one repair a second."""
-    returns(LitterLimit._is_used, False)
+    returns(AbandonedRecordLimit._is_used, False)
 
 
 @mutant("2: one server's word is not enough", LIMIT, ALLOWANCE)
 def liars_excuse_litter() -> None:
     """With a liar's help even a reader litters without limit."""
-    replace(ThresholdQuorums.exceeds_malevolent, lambda _self, servers: servers != 0, inside=LitterLimit._is_used)
+    replace(
+        ThresholdQuorums.exceeds_malevolent, lambda _self, servers: servers != 0, inside=AbandonedRecordLimit._is_used
+    )
 
 
 @mutant("3: a late creation is paid back", LIMIT, f"{LITTER}::test_a_creation_that_comes_after_all_is_paid_back")
 def lost_races_are_litter() -> None:
     """Contention uses up a correct client's allowance."""
-    litter._REFUNDABLE = 0
+    abandoned_record_limit._REFUNDABLE = 0
 
 
 @mutant("4: the count outlives the process", LIMIT, f"{LITTER}::test_a_restart_gives_no_new_allowance")
 def restarts_forgive_litter() -> None:
     """Each start gives a litterer its allowance again."""
-    replace(litter._noted, lambda _store: {})
+    replace(abandoned_record_limit._noted, lambda _store: {})
 
 
 @mutant(

@@ -1,8 +1,8 @@
 """Broken learning: what a server that has lost its data takes over from the others."""
 
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY
-from qunfs.protocol.replica import learning_rule, object_sync
-from qunfs.protocol.replica.learning import Learning
+from qunfs.protocol.replica import object_sync, rebuild_rule
+from qunfs.protocol.replica.replica_rebuild import Learning
 from qunfs.protocol.replica.startup import Beginning
 from qunfs.protocol.replica.state_machine import Replica
 from tests.mutants.mutant import mutant
@@ -21,7 +21,7 @@ RULES = "tests/protocol/test_rules_lives.py"
 )
 def what_was_passed_is_taken_over() -> None:
     """A server that had accepted a barrier accepts again what that was to keep out."""
-    wrap(learning_rule.found_in, lambda real, quorums, histories, least: real(quorums, histories, ZERO.lt))
+    wrap(rebuild_rule.found_in, lambda real, quorums, histories, least: real(quorums, histories, ZERO.lt))
 
 
 @mutant("a repairable set holds it", LEARNING, f"{RULES}::test_what_fewer_hold_is_not_taken_over")
@@ -31,7 +31,7 @@ def any_holders_will_do() -> None:
     def from_anybody(real, quorums, histories, least):
         return real(Altered(quorums, contains_repairable=bool), histories, ZERO.lt)
 
-    wrap(learning_rule.found_in, from_anybody)
+    wrap(rebuild_rule.found_in, from_anybody)
 
 
 @mutant(
@@ -41,7 +41,7 @@ def any_holders_will_do() -> None:
 )
 def any_history_is_believed() -> None:
     """Two liars say what the newest record is based on."""
-    returns(learning_rule._is_credible, True)
+    returns(rebuild_rule._is_credible, True)
 
 
 @mutant(
@@ -51,7 +51,7 @@ def any_history_is_believed() -> None:
 )
 def any_version_under_a_barrier() -> None:
     """What was established under a barrier by this server's word is forgotten."""
-    replace(learning_rule._holders_as_head, learning_rule._holders)
+    replace(rebuild_rule._holders_as_head, rebuild_rule._holders)
 
 
 @mutant(
@@ -61,7 +61,7 @@ def any_version_under_a_barrier() -> None:
 )
 def damaged_objects_were_never_made() -> None:
     """What is damaged on one disk is lost on the next."""
-    wrap(learning_rule.history_in, lambda real, listed, obj: real(listed, obj) if listed.get(obj) else ZERO_HISTORY)
+    wrap(rebuild_rule.history_in, lambda real, listed, obj: real(listed, obj) if listed.get(obj) else ZERO_HISTORY)
 
 
 @mutant(
@@ -126,9 +126,7 @@ def only_own_fetches_count() -> None:
 )
 def renewals_are_established() -> None:
     """What may still lose is taken for what other objects have gone on from."""
-    wrap(
-        learning_rule.newest_established, lambda real, found: found.history.head.lt if found.is_proven else real(found)
-    )
+    wrap(rebuild_rule.newest_established, lambda real, found: found.history.head.lt if found.is_proven else real(found))
 
 
 @mutant(

@@ -1,10 +1,10 @@
 """Broken lives: what a server asks before it serves anybody, and what the others note about it."""
 
 from qunfs.protocol.model.quorum import mask_of
-from qunfs.protocol.replica import lives
-from qunfs.protocol.replica.learning import WHOLE, Learning
-from qunfs.protocol.replica.life_numbers import Life, is_of_now
-from qunfs.protocol.replica.lives import Lives
+from qunfs.protocol.replica import incarnation_tracking
+from qunfs.protocol.replica.incarnation_numbering import Life, is_of_now
+from qunfs.protocol.replica.incarnation_tracking import Lives
+from qunfs.protocol.replica.replica_rebuild import WHOLE, Learning
 from qunfs.protocol.replica.startup import HAS_PAST, Beginning, Stage, is_unused
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.protocol.store.versions import VersionStore
@@ -139,7 +139,7 @@ def servers_are_ahead_of_others() -> None:
 )
 def first_starts_wait() -> None:
     """After a power cut a server that has lost its disk passes for a new one."""
-    replace(lives._can_wait, lambda before, life: life.number <= before.number)
+    replace(incarnation_tracking._can_wait, lambda before, life: life.number <= before.number)
 
 
 @mutant(

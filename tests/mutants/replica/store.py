@@ -2,8 +2,8 @@
 
 from qunfs.protocol.model.errors import VersionMissing
 from qunfs.protocol.replica import acceptance
-from qunfs.protocol.store import forgetting, loading, migration
-from qunfs.protocol.store.held_object import HeldObject
+from qunfs.protocol.store import loading, migration, version_pruning
+from qunfs.protocol.store.cached_object import HeldObject
 from qunfs.protocol.store.versions import VersionStore
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -37,7 +37,7 @@ def head_stays() -> None:
 )
 def versions_of_histories_collected() -> None:
     """The oldest versions go, in the history or not."""
-    replace(forgetting._needed_by, lambda history: {history.head.src})
+    replace(version_pruning._needed_by, lambda history: {history.head.src})
 
 
 @mutant(
@@ -48,7 +48,7 @@ def versions_of_histories_collected() -> None:
 )
 def parents_of_new_versions_collected() -> None:
     """A version that is about to be the base may go before it is."""
-    replace(forgetting._needed_soon, lambda added, history: {added.lt})
+    replace(version_pruning._needed_soon, lambda added, history: {added.lt})
 
 
 @mutant("a record needs its version", KEPT, f"{VERSIONS}::test_a_history_needs_its_versions")

@@ -2,10 +2,10 @@
 
 import inspect
 
-from qunfs.protocol.replica import turns
+from qunfs.protocol.replica import time_slicing
 from qunfs.protocol.replica.common_clock import CommonClock
-from qunfs.protocol.replica.turn_enforcement import TurnEnforcer
-from qunfs.protocol.replica.turns import Turns
+from qunfs.protocol.replica.time_slice_enforcement import TurnEnforcer
+from qunfs.protocol.replica.time_slicing import Turns
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered, latest_call
@@ -66,22 +66,22 @@ def late_readings_count() -> None:
 @mutant("places change from round to round", TURNS, f"{TAKING}::test_everybody_has_an_equal_share")
 def places_are_for_life() -> None:
     """Some clients always have longer turns than others."""
-    turns._place = inspect.unwrap(turns._place)  # its cache would mix true places and false ones
-    wrap(turns._place, lambda real, turn, client: real(0, client), inside=Turns.wait)
+    time_slicing._place = inspect.unwrap(time_slicing._place)  # its cache would mix true places and false ones
+    wrap(time_slicing._place, lambda real, turn, client: real(0, client), inside=Turns.wait)
 
 
 @mutant("places are a client's own", TURNS, f"{TAKING}::test_whom_only_some_replicas_know_takes_no_more_than_its_turns")
 def replicas_draw_places() -> None:
     """Each replica has an order of its own."""
-    turns._place = inspect.unwrap(turns._place)  # its cache is shared by all replicas of a test
+    time_slicing._place = inspect.unwrap(time_slicing._place)  # its cache is shared by all replicas of a test
     waiting = latest_call(Turns.wait)
-    wrap(turns._place, lambda real, turn, client: real(turn + id(waiting.self), client), inside=Turns.wait)
+    wrap(time_slicing._place, lambda real, turn, client: real(turn + id(waiting.self), client), inside=Turns.wait)
 
 
 @mutant("who is silent is passed over", TURNS, f"{TAKING}::test_who_is_silent_keeps_nobody_waiting")
 def silence_is_waited_for() -> None:
     """One request keeps everybody else waiting for a whole turn."""
-    replace(turns._Contest.is_held, lambda self, turn, time: self.round == turn)
+    replace(time_slicing._TimeSlicedObject.is_held, lambda self, turn, time: self.round == turn)
 
 
 @mutant("who waits holds nothing", TURNS, f"{TAKING}::test_who_waits_for_one_object_holds_no_other")
@@ -89,9 +89,9 @@ def who_waits_holds_other_objects() -> None:
     """An update that waits for one of its objects keeps others from the rest."""
 
     def hold_anyway(real, self, client, objects, time):
-        wait, turn = real(self, client, objects, time), turns._round(time)
+        wait, turn = real(self, client, objects, time), time_slicing._round(time)
         for obj in self.contests.keys() & objects:
-            self.contests[obj].hold(turn, turns._place(turn, client), time)
+            self.contests[obj].hold(turn, time_slicing._place(turn, client), time)
         return wait
 
     wrap(Turns.wait, hold_anyway)
@@ -120,7 +120,7 @@ def turns_for_ever() -> None:
 )
 def the_next_slot_may_do() -> None:
     """Clients come back while it is the turn of somebody else, and are under way when it is theirs."""
-    replace(turns._next_turn, lambda client, rivals, now: now + 1)
+    replace(time_slicing._next_turn, lambda client, rivals, now: now + 1)
 
 
 @mutant(

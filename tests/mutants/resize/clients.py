@@ -4,8 +4,8 @@ import math
 
 from qunfs.protocol.client import query_attempts
 from qunfs.protocol.client.context import Leave
-from qunfs.protocol.client.flushes import Flush
-from qunfs.protocol.client.recall import Recalls
+from qunfs.protocol.client.lease_flushes import LeaseFlushWait
+from qunfs.protocol.client.lease_recall import Recalls
 from qunfs.protocol.client.update import _UpdateAttempts
 from qunfs.protocol.model.errors import Moved
 from tests.mutants.mutant import mutant
@@ -75,4 +75,4 @@ def the_pause_counts_for_a_recall() -> None:
 @mutant("a reader's wait begins anew", WHERE, f"{WAIT}[reader]")
 def the_pause_counts_for_a_reader() -> None:
     """A reader misses updates that their holder could not send."""
-    wrap(Flush._call, _forgetting_the_move)
+    wrap(LeaseFlushWait._call, _forgetting_the_move)

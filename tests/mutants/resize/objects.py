@@ -5,16 +5,16 @@ import math
 from qunfs.admin import resize
 from qunfs.mirror import change_feed
 from qunfs.mirror.copy_progress import CopyProgress
-from qunfs.mirror.passes import FIRST
+from qunfs.mirror.incremental_copy import FIRST
 from qunfs.objects import resize_methods
 from qunfs.objects.state import CLAIM_ROWS
-from qunfs.protocol.model import news
+from qunfs.protocol.model import change_feed_pages
 from qunfs.protocol.model.lease import MARK_KEY
 from qunfs.protocol.model.operation import FINAL_KEY
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import threshold
-from qunfs.protocol.replica import admission, duplicates, execution
-from qunfs.protocol.replica import news as listing
+from qunfs.protocol.replica import admission, duplicate_requests, execution
+from qunfs.protocol.replica import change_feed_replies as listing
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.protocol.store.versions import VersionStore
@@ -110,23 +110,23 @@ def the_change_log_continues_any_cursor() -> None:
     """What changed before a restart is never listed."""
 
     def continuing(real, log, cursor, *rest):
-        if not log.is_on and cursor != news.START:
-            log.is_on, (log._began_ns, log._first, _, _) = True, news._CURSOR.unpack(cursor)
+        if not log.is_on and cursor != change_feed_pages.START:
+            log.is_on, (log._began_ns, log._first, _, _) = True, change_feed_pages._CURSOR.unpack(cursor)
         return real(log, cursor, *rest)
 
-    wrap(news.ChangeLog.news, continuing)
+    wrap(change_feed_pages.ChangeLog.news, continuing)
 
 
 @mutant("the first listing has tombstones", COPYING, f"{BURIED}[from the first listing]")
 def tombstones_are_not_listed() -> None:
     """An object that was buried while the command did not run lives on."""
-    wrap(listing._page, lambda real, *given: [row for row in real(*given) if not row.endswith(news.DEAD)])
+    wrap(listing._page, lambda real, *given: [row for row in real(*given) if not row.endswith(change_feed_pages.DEAD)])
 
 
 @mutant("news have tombstones", COPYING, f"{BURIED}[from the log]")
 def tombstones_are_no_news() -> None:
     """An object that was buried between two passes lives on."""
-    wrap(listing._row, lambda real, *given: b"" if (row := real(*given)).endswith(news.DEAD) else row)
+    wrap(listing._row, lambda real, *given: b"" if (row := real(*given)).endswith(change_feed_pages.DEAD) else row)
 
 
 @mutant("a tombstone is copied as a removed object", COPYING, BURIED)
@@ -171,7 +171,7 @@ def _leave_out(prefix: bytes) -> None:
 @mutant("the duplicate cache is copied", COPYING, f"{TESTS}an_update_whose_replies_were_lost_gets_its_first_answer")
 def remembered_answers_are_not_copied() -> None:
     """An update that was under way at the seal runs twice."""
-    _leave_out(duplicates._ENTRIES)
+    _leave_out(duplicate_requests._ENTRIES)
 
 
 @mutant("marks are copied", COPYING, f"{TESTS}marks_and_claims_arrive")

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 import trio
 
-from qunfs.nfsd.access import Access
+from qunfs.nfsd.access import ExportChecker
 from qunfs.nfsd.connections import Connections
 from qunfs.nfsd.exports import Exports, parse_line
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.locks.callbacks import Callbacks
-from qunfs.nfsd.locks.locking import server_locks
+from qunfs.nfsd.locks.cluster_locking import server_locks
 from qunfs.nfsd.locks.manager import LockBounds, LockManager
 from qunfs.nfsd.rpc import Dispatcher, Program, RpcCall
 from qunfs.nfsd.server import NfsServer, listen
@@ -83,7 +83,7 @@ class Site:
     def __init__(self, folder: Path, portmap_port: int) -> None:
         self.folder, self._portmap_port = folder, portmap_port
         self.house = house_on(LocalQu(REGISTRY, genesis_rows(0, 0, 0o777, START_NS)))
-        self.access = Access(Exports([one for line in EXPORTS for one in parse_line(line)]), bytes(32))
+        self.access = ExportChecker(Exports([one for line in EXPORTS for one in parse_line(line)]), bytes(32))
         self.anns, self.bobs = Daemons(portmap_port), Daemons(portmap_port)
         self.obj = 0
 

@@ -15,11 +15,11 @@ from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.locks.claims import ClaimClient
 from qunfs.locks.ranges import END, Kind, Lock
 from qunfs.nfs.service import MetadataService
-from qunfs.nfsd.access import Access
+from qunfs.nfsd.access import ExportChecker
 from qunfs.nfsd.arrival_times import RECENT_S, ArrivalTime, CallExpired
 from qunfs.nfsd.file_data import FileData
 from qunfs.nfsd.locks.callbacks import PATIENCE_S, Callbacks
-from qunfs.nfsd.locks.locking import ServerLocks, server_locks
+from qunfs.nfsd.locks.cluster_locking import ServerLocks, server_locks
 from qunfs.nfsd.locks.manager import LockManager
 from qunfs.nfsd.locks.owners import address_of
 from qunfs.nfsd.rpc import Peer
@@ -30,7 +30,7 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.content_store import ContentStore
-from qunfs.vfs.replication import Replication
+from qunfs.vfs.replication import RunningBlockAccess
 from tests.contents.conftest import SEAL, Blocks
 from tests.nfs.conftest import ROOT_USER, house_on
 from tests.nfsd.caller import Caller, ok
@@ -117,7 +117,7 @@ class Cluster:
         self.house = house_on(LocalQu(REGISTRY, genesis_rows(0, 0, 0o777, time.time_ns())))
         self.house.core.state.now = time.time_ns()
         self.cores = {number: self.house.core.other_client(number) for number in (2, 3, 4)}
-        self.access = Access(exports_of(OPEN), bytes(32))
+        self.access = ExportChecker(exports_of(OPEN), bytes(32))
         self.opens_at = -math.inf
 
     def service(self, number):
@@ -130,7 +130,9 @@ class Cluster:
 
         def make_data(service, store):
             return FileData(
-                service, store, replication=Replication(EncryptedStore(self.blocks, SEAL), lambda: None, background)
+                service,
+                store,
+                replication=RunningBlockAccess(EncryptedStore(self.blocks, SEAL), lambda: None, background),
             )
 
         with contextlib.closing(ContentStore(folder)) as store:

@@ -6,7 +6,7 @@ from random import Random
 import pytest
 import trio
 
-from qunfs.nfsd.access import Access
+from qunfs.nfsd.access import ExportChecker
 from tests.nfsd.in_process import exports_of
 from tests.nfsd.locks.client import BLOCKED, DENIED, GRANTED
 from tests.nfsd.locks.model import FILES, FLOATING, World, soon
@@ -27,7 +27,7 @@ async def world(cluster, autojump_clock, monkeypatch):
     monkeypatch.setattr("secrets.randbelow", Random(0).randrange)
     monkeypatch.setattr("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True)
     monkeypatch.setattr("trio._core._run._r", Random(0))
-    cluster.access = Access(exports_of("/ localhost(rw)"), bytes(32))
+    cluster.access = ExportChecker(exports_of("/ localhost(rw)"), bytes(32))
     async with cancelled_at_the_end() as tasks:
         made = World(cluster, tasks)
         await made.begin()

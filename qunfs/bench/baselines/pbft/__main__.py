@@ -13,8 +13,8 @@ from pathlib import Path
 
 from qunfs.bench.baselines.pbft.options import add_tuning, tuning_of
 from qunfs.bench.baselines.pbft.runner import measure, temporary_group
-from qunfs.bench.harness.document import Figures, as_text, document, save
 from qunfs.bench.harness.machine import warn_if_uncompiled
+from qunfs.bench.harness.result_format import Figures, as_text, document, save
 from qunfs.bench.harness.runs import ATTEMPTS, Timing
 from qunfs.bench.system import Interrupted, interruptible
 from qunfs.bench.workloads.counters.counter import Load, tell_of

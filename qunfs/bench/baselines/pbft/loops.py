@@ -15,10 +15,13 @@ from qunfs.bench.baselines.pbft.driver import open_client
 from qunfs.bench.harness import closed_loop
 from qunfs.bench.workloads.counters.counter_client import loop_of
 from qunfs.cluster import load
+from qunfs.compat.old_names import attributes_of
+
+__getattr__ = attributes_of(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Task:
+class PbftClientParameters:
     """The parameters of one PBFT client process."""
 
     cluster: str
@@ -31,7 +34,7 @@ class Task:
 
 async def run(fields: dict[str, Any]) -> None:
     """Connect to the cluster, and operate on the counters during each run that the parent process schedules."""
-    task = Task(**fields)
+    task = PbftClientParameters(**fields)
     cluster = load(Path(task.cluster))
     async with open_client(cluster, task.client, Tuning(**task.tuning)) as core:
         loops = [loop_of(core, counter, task.operation) for counter in task.counters]

@@ -9,11 +9,11 @@ from typing import Any, Final
 
 from qunfs.bench.baselines.pbft import driver, keys
 from qunfs.bench.baselines.pbft.core.tuning import DEFAULT_TUNING, Tuning
-from qunfs.bench.baselines.pbft.loops import Task
+from qunfs.bench.baselines.pbft.loops import PbftClientParameters
 from qunfs.bench.baselines.pbft.options import arguments_of
 from qunfs.bench.harness.clients import client_processes
-from qunfs.bench.harness.document import Figures, record
 from qunfs.bench.harness.replicas import ReplicaMonitor, observed
+from qunfs.bench.harness.result_format import Figures, record
 from qunfs.bench.harness.runs import Tell, Timing, loops, progress_of, repeated
 from qunfs.bench.harness.servers import Counters
 from qunfs.bench.system import System, temporary_directory
@@ -115,7 +115,7 @@ def _counters(load: Load) -> list[int]:
     return load.deal(range(FIRST_COUNTER, FIRST_COUNTER + load.counter_count))
 
 
-def _tasks(group: PbftCluster, load: Load) -> list[Task]:
+def _tasks(group: PbftCluster, load: Load) -> list[PbftClientParameters]:
     counters = _counters(load)
     cluster, count = group.system.cluster, load.process_count
     if count >= len(cluster.clients):  # The first client name is reserved for the client that monitors the replicas.
@@ -126,7 +126,7 @@ def _tasks(group: PbftCluster, load: Load) -> list[Task]:
     # Give each process its own client name, because replicas reply on a client's newest connection.
     names = [client.name for client in reversed(cluster.clients)]
     return [
-        Task(str(cluster.directory), names[i], share, load.operation, asdict(group.tuning))
+        PbftClientParameters(str(cluster.directory), names[i], share, load.operation, asdict(group.tuning))
         for i, share in enumerate(shares)
     ]
 

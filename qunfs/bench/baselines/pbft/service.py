@@ -14,14 +14,17 @@ from qunfs.bench.baselines.pbft.core.ordering import Origin, Replica
 from qunfs.bench.baselines.pbft.core.state import ServiceState
 from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from qunfs.cluster import Cluster, load
+from qunfs.compat.old_names import attributes_of
 from qunfs.net.connection import Connection, send_each
 from qunfs.net.reactor import Reactor
-from qunfs.net.stop_signals import Stopping, finish_requests_first
+from qunfs.net.stop_signals import StopSignals, finish_requests_first
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, QunfsError
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import Durability
+
+__getattr__ = attributes_of(__name__)
 
 log = logging.getLogger("qunfs.pbft")
 
@@ -29,7 +32,7 @@ IDLE_WAIT_S: Final = 5.0
 REDIAL_S: Final = 0.2
 
 
-class Service:
+class PbftServer:
     """A PBFT replica server, which connects the protocol state machine to sockets and storage."""
 
     def __init__(self, cluster: Cluster, server: int, rows: DiskRows, durability: Durability, tuning: Tuning) -> None:
@@ -48,7 +51,7 @@ class Service:
         """Connections from clients, by connection ID."""
         self._next_link = 1
         self._redial: dict[int, float] = {}
-        self._stopping = Stopping()
+        self._stopping = StopSignals()
         self._batches = 0
         self._frames = 0
         self._status_requests = 0
@@ -206,7 +209,7 @@ def run(directory: Path, server: int, durability: Durability, tuning: Tuning) ->
     cluster = load(directory)
     rows = DiskRows(cluster.data_directory(server), durability)
     try:
-        service = Service(cluster, server, rows, durability, tuning)
+        service = PbftServer(cluster, server, rows, durability, tuning)
         service.listen()
         garbage_collection.collect_rarely()
         try:

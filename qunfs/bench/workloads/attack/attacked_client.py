@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from qunfs.base import garbage_collection
 from qunfs.bench.harness import closed_loop
-from qunfs.bench.harness.closed_loop import Operation, Recorder, Report, messages, run_schedule, say
+from qunfs.bench.harness.closed_loop import ClientRunReport, LatencyRecorder, Operation, messages, run_schedule, say
 from qunfs.bench.harness.metered_service import MeteredService, open_bench
 from qunfs.bench.harness.metered_service import Task as ServiceTask
 from qunfs.bench.workloads.counters.counter_client import loop_of
@@ -23,7 +23,7 @@ FILES: Final = 50
 """Initial number of files in the PostMark workload."""
 
 
-class Work(StrEnum):
+class CorrectClientWorkload(StrEnum):
     """The workloads that correct clients can run."""
 
     CONTESTED = "contested"
@@ -45,7 +45,7 @@ class Task:
     has_files: bool
 
 
-class FirstOperationRecorder(Recorder):
+class FirstOperationRecorder(LatencyRecorder):
     """A recorder that includes the first operation of a run, which under attack may be the only one."""
 
     def note(self, began_ns: int, ended_ns: int) -> None:
@@ -59,7 +59,7 @@ class FirstOperationRecorder(Recorder):
         if self._before is None:
             self._before = self._now()
 
-    def report(self) -> Report:
+    def report(self) -> ClientRunReport:
         """Return the run's report, even if no operation has completed."""
         self.start()
         return super().report()
@@ -70,19 +70,19 @@ async def run(fields: dict[str, Any]) -> None:
     task = Task(**fields)
     async with open_bench(ServiceTask(task.cluster, task.client, "postmark")) as bench:
         works = {
-            Work.CONTESTED: loop_of(bench.core, task.contested, "increment"),
-            Work.OWN: loop_of(bench.core, task.own, "increment"),
+            CorrectClientWorkload.CONTESTED: loop_of(bench.core, task.contested, "increment"),
+            CorrectClientWorkload.OWN: loop_of(bench.core, task.own, "increment"),
         }
         for use in works.values():
             await use()
         if task.has_files:
-            works[Work.FILES] = await _transactions(bench)
+            works[CorrectClientWorkload.FILES] = await _transactions(bench)
         garbage_collection.collect_rarely()
         say({"ready": True})
         operations: list[Operation] = []
         async for message in messages():
             if "work" in message:
-                operations = [works[Work(message["work"])]] if message["work"] in works else []
+                operations = [works[CorrectClientWorkload(message["work"])]] if message["work"] in works else []
             else:
                 await run_schedule(message, operations, bench.core.statistics, FirstOperationRecorder, patience_s=0.0)
 

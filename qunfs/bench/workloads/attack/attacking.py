@@ -13,15 +13,15 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from qunfs.adversary import attacks, malevolent, relentless
+from qunfs.adversary import adaptive_liars, attacks, malevolent
 from qunfs.adversary.malevolent_client import may_be_attacked
-from qunfs.bench.harness.clients import Clients, client_processes
-from qunfs.bench.harness.document import Figures, record, significant
+from qunfs.bench.harness.clients import ClientProcessGroup, client_processes
 from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.replicas import configuration, observed
+from qunfs.bench.harness.result_format import Figures, record, significant
 from qunfs.bench.harness.runs import Servers, Tell, Timing, loops, progress_of
 from qunfs.bench.system import System, temporary_replicas
-from qunfs.bench.workloads.attack.attacked_client import Task, Work
+from qunfs.bench.workloads.attack.attacked_client import CorrectClientWorkload, Task
 from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.file import text_of
@@ -63,7 +63,7 @@ class Attack:
         """A one-line description of the attack, for ``--list``."""
         if self.by_readers:
             return f"The same as {self.kind}, by clients that may change nothing."
-        kinds: Mapping[str, object] = {**malevolent.KINDS, **relentless.KINDS} if self.by_servers else attacks.KINDS
+        kinds: Mapping[str, object] = {**malevolent.KINDS, **adaptive_liars.KINDS} if self.by_servers else attacks.KINDS
         return str(kinds[self.kind].__doc__).split("\n")[0]
 
 
@@ -72,7 +72,7 @@ ATTACKS: Final[Mapping[str, Attack]] = {
     for attack in (
         *(Attack(kind, kind, by_servers=False) for kind in attacks.KINDS),
         *(Attack(f"{OF_READERS}{kind}", kind, by_servers=False, by_readers=True) for kind in attacks.OF_READERS),
-        *(Attack(kind, kind, by_servers=True) for kind in relentless.KINDS),
+        *(Attack(kind, kind, by_servers=True) for kind in adaptive_liars.KINDS),
         *(Attack(kind, kind, by_servers=True) for kind in malevolent.KINDS),
     )
 }
@@ -127,7 +127,7 @@ class AttackBenchmark:
         self._runs = 0
         self._lying = False
         """True while the lowest-numbered replicas run Byzantine code instead of the normal server."""
-        self._baselines: dict[Work, Figures] = {}
+        self._baselines: dict[CorrectClientWorkload, Figures] = {}
 
     def measure(self, attack: Attack | None, attackers: int) -> list[Figures]:
         """Measure each workload under an attack, and return one record per workload.
@@ -136,24 +136,24 @@ class AttackBenchmark:
         discarded, because newly started replicas are slower.
         """
         repeat = self._timing.repeat if attack is not None else max(RUNS_WITHOUT, self._timing.repeat)
-        runs: dict[Work, list[Figures]] = {work: [] for work in Work}
+        runs: dict[CorrectClientWorkload, list[Figures]] = {work: [] for work in CorrectClientWorkload}
         name = NONE if attack is None else attack.name
         for _ in range(repeat + (attack is None)):
             with self._under_attack(attack, attackers) as (clients, pids):
-                for work in Work:
+                for work in CorrectClientWorkload:
                     clients.tell({"work": work})
                     runs[work].append(self._run(clients, pids, f"b={self._system.cluster.b}, {name}, {work}"))
         return [self._record(name, attackers, work, same[-repeat:]) for work, same in runs.items()]
 
-    def _run(self, clients: Clients, attackers: Sequence[int], what: str) -> Figures:
+    def _run(self, clients: ClientProcessGroup, attackers: Sequence[int], what: str) -> Figures:
         on_progress = progress_of(what, self._timing, self._on_progress)
         figures, together = loops(self._servers, clients, self._timing, on_progress, attackers)
         waits = [*together.latencies_ns, *(late for each in together.overdue_ns for late in each)]
         return {**figures, "latency_us": summary(waits)}
 
-    def _record(self, name: str, attackers: int, work: Work, runs: list[Figures]) -> Figures:
-        count = 1 if work is Work.FILES else self._correct
-        operation = "transaction" if work is Work.FILES else "increment"
+    def _record(self, name: str, attackers: int, work: CorrectClientWorkload, runs: list[Figures]) -> Figures:
+        count = 1 if work is CorrectClientWorkload.FILES else self._correct
+        operation = "transaction" if work is CorrectClientWorkload.FILES else "increment"
         made = configuration(
             self._system, "attack", operation=operation, variant=name, clients=count, processes=count
         )  # fmt: skip
@@ -163,7 +163,9 @@ class AttackBenchmark:
     # ---- Starting the correct clients and the attackers
 
     @contextlib.contextmanager
-    def _under_attack(self, attack: Attack | None, attackers: int) -> Iterator[tuple[Clients, Sequence[int]]]:
+    def _under_attack(
+        self, attack: Attack | None, attackers: int
+    ) -> Iterator[tuple[ClientProcessGroup, Sequence[int]]]:
         """Warm up new correct clients, then start the attack.  Yield the clients and the attacker processes' pids."""
         self._runs += 1
         if attack is not None and attack.by_servers:
@@ -202,9 +204,9 @@ class AttackBenchmark:
     @property
     def _seconds_max(self) -> float:
         """Time after which attackers exit on their own, in case the benchmark fails to stop them."""
-        return len(Work) * (self._timing.warm_up_s + self._timing.seconds) + SLACK_S
+        return len(CorrectClientWorkload) * (self._timing.warm_up_s + self._timing.seconds) + SLACK_S
 
-    def _correct_clients(self) -> contextlib.AbstractContextManager[Clients]:
+    def _correct_clients(self) -> contextlib.AbstractContextManager[ClientProcessGroup]:
         made, first = self._system.cluster, self._target_counter
         tasks = [
             Task(str(made.directory), made.clients[i].name, first, first + (1 + i) * made.n, has_files=i == 0)
@@ -218,7 +220,7 @@ class AttackBenchmark:
         The kinds that support a delayed start behave correctly until the file ``begun`` exists.
         """
         arguments = ["--kind", attack.kind]
-        if attack.kind in relentless.KINDS:
+        if attack.kind in adaptive_liars.KINDS:
             arguments += ["--once", str(begun)]
         self._restart(range(count), arguments, "qunfs.adversary.malevolent")
         self._lying = True

@@ -6,7 +6,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.harness.document import Figures
+from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.workloads.contents import files, plain
 from qunfs.bench.workloads.contents.round_context import RoundContext
 from qunfs.protocol.model.errors import LocalError

@@ -12,7 +12,7 @@ from functools import cached_property
 from pathlib import Path
 
 from qunfs.bench.harness.cpu_usage import cpu_s, foreign, moment
-from qunfs.bench.harness.document import FOREIGN_MAX, MEASURED, Figures, per, record, significant
+from qunfs.bench.harness.result_format import FOREIGN_MAX, MEASURED, Figures, per, record, significant
 from qunfs.bench.harness.rounds import set_ratio
 from qunfs.bench.system import System, mount, processes_of, temporary_system, unmount
 from qunfs.bench.workloads.contents import files

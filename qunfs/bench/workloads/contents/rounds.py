@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.harness.document import Figures
+from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.harness.rounds import blamed_on, in_rounds
 from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import temporary_directory

@@ -4,7 +4,7 @@ import subprocess
 from functools import partial
 
 from qunfs.bench.harness import mounting
-from qunfs.bench.harness.document import Figures, read
+from qunfs.bench.harness.result_format import Figures, read
 from qunfs.bench.system import QUNFS, System, processes_of
 from qunfs.bench.workloads.contents.round_context import RoundContext
 from qunfs.bench.workloads.postmark import mounted

@@ -11,7 +11,7 @@ from typing import Final
 
 import trio
 
-from qunfs.bench.harness.document import Figures, per
+from qunfs.bench.harness.result_format import Figures, per
 from qunfs.bench.workloads.contents import files
 from qunfs.bench.workloads.contents.round_context import RoundContext
 from qunfs.blocks.client import BlockClient

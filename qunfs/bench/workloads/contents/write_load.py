@@ -8,8 +8,8 @@ from functools import partial
 from typing import Final
 
 from qunfs.bench.harness.cpu_usage import rss_bytes
-from qunfs.bench.harness.document import Figures, per, significant
 from qunfs.bench.harness.latencies import summary
+from qunfs.bench.harness.result_format import Figures, per, significant
 from qunfs.bench.workloads.contents import files
 from qunfs.bench.workloads.contents.round_context import RoundContext
 from qunfs.host import mounts

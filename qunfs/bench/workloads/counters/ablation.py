@@ -10,8 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.harness.document import Figures, significant
 from qunfs.bench.harness.replicas import observed
+from qunfs.bench.harness.result_format import Figures, significant
 from qunfs.bench.harness.runs import Tell, Timing
 from qunfs.bench.system import temporary_replicas
 from qunfs.bench.workloads.counters.counter import Load, measure

@@ -13,28 +13,32 @@ from dataclasses import asdict
 from typing import Final
 
 from qunfs.bench.harness.clients import client_processes
-from qunfs.bench.harness.document import Figures, medians, record
 from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.result_format import Figures, medians, record
 from qunfs.bench.harness.runs import Servers, Tell, Timing, combined, loops, undisturbed
 from qunfs.bench.system import System
 from qunfs.bench.workloads.counters.counter import MODULE
-from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, Task
+from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, CounterClientParameters
 
 CLIENTS: Final = 5
 CONTENDING_MAX: Final = CLIENTS - 1
 GROUPS: Final = ("shared", "contending", "isolated")
 
 
-def tasks_of(system: System, operation: str, contending: int) -> list[Task]:
+def tasks_of(system: System, operation: str, contending: int) -> list[CounterClientParameters]:
     """Return the five clients' tasks.  The first client and the next ``contending`` ones use the shared counter."""
     names = [client.name for client in system.cluster.clients]
-    tasks = [Task(str(system.cluster.directory), names[0], (FIRST_COUNTER,), "increment", uncached=True)]
+    tasks = [
+        CounterClientParameters(str(system.cluster.directory), names[0], (FIRST_COUNTER,), "increment", uncached=True)
+    ]
     for i in range(CONTENDING_MAX):
         counter = FIRST_COUNTER if i < contending else FIRST_COUNTER + 1 + i
         uncached = operation == "increment"
         tasks.append(
-            Task(str(system.cluster.directory), names[(1 + i) % len(names)], (counter,), operation, uncached=uncached)
+            CounterClientParameters(
+                str(system.cluster.directory), names[(1 + i) % len(names)], (counter,), operation, uncached=uncached
+            )
         )
     return tasks
 

@@ -9,12 +9,12 @@ from typing import Final
 import msgpack
 
 from qunfs.bench.harness.clients import MergedReports, client_processes
-from qunfs.bench.harness.document import Figures, record, significant
 from qunfs.bench.harness.replicas import ReplicaMonitor, configuration
+from qunfs.bench.harness.result_format import Figures, record, significant
 from qunfs.bench.harness.runs import FaultScope, Servers, Tell, Timing, loops, progress_of, repeated
 from qunfs.bench.system import System
 from qunfs.bench.workloads.counters.borrowed_counters import scratch_counters
-from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, Task, fetch_of
+from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, CounterClientParameters, fetch_of
 from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.workloads.counters.counter_client"
@@ -91,13 +91,13 @@ def _verified(
     return figures
 
 
-def tasks_of(system: System, load: Load) -> list[Task]:
+def tasks_of(system: System, load: Load) -> list[CounterClientParameters]:
     """Divide the simulated clients among the client processes, and return each process's parameters."""
     counters = counters_of(load, system.cluster.n)
     names = system.clients
     shares = [tuple(counters[first :: load.process_count]) for first in range(load.process_count)]
     return [
-        Task(
+        CounterClientParameters(
             str(system.cluster.directory), names[i % len(names)], share, load.operation,
             load.spread, load.lead, load.uncached,
         )

@@ -27,7 +27,7 @@ PREPARING: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
-class Task:
+class CounterClientParameters:
     """The parameters of one client process."""
 
     cluster: str
@@ -45,7 +45,7 @@ class Task:
 
 async def run(fields: dict[str, Any]) -> None:
     """Initialize the counters, report readiness, and then perform the runs that the parent process schedules."""
-    task = Task(**fields)
+    task = CounterClientParameters(**fields)
     cluster = load_cluster(Path(task.cluster))
     async with open_client(cluster, task.client, REGISTRY) as core:
         loops = [loop_of(core, counter, task.operation, task.spread, task.uncached) for counter in task.counters]
@@ -53,7 +53,7 @@ async def run(fields: dict[str, Any]) -> None:
         await closed_loop.serve_through(core, loops)
 
 
-async def _prepare(core: QuClient, task: Task) -> None:
+async def _prepare(core: QuClient, task: CounterClientParameters) -> None:
     """Increment every counter ``1 + task.lead`` times, working on several counters concurrently."""
     remaining = iter([counter + i for counter in task.counters for i in range(task.spread)])
 
@@ -85,7 +85,7 @@ def _call(operation: str, counter: int, argument: int | None = None) -> Call:
 def loop_of(
     core: QuClient, counter: int, operation: str, spread: int = 1, uncached: bool = False
 ) -> closed_loop.Operation:
-    """Return a function that performs one iteration of a closed loop.  See :class:`Task` for the arguments."""
+    """Return a function that runs one iteration of a closed loop.  See :class:`CounterClientParameters`."""
     call = _call(operation, counter)
     if operation == "fetch":
         return lambda: core.query(call)

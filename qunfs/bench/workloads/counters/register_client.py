@@ -18,7 +18,7 @@ VALUE_BYTES: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
-class Task:
+class RegisterClientParameters:
     """The parameters of one client process."""
 
     cluster: str
@@ -40,7 +40,7 @@ def measured_variants(f: int) -> dict[str, Variant]:
 
 async def run(fields: dict[str, Any]) -> None:
     """Write each register once, report readiness, and then perform the runs that the parent process schedules."""
-    task = Task(**fields)
+    task = RegisterClientParameters(**fields)
     cluster = load_cluster(Path(task.cluster))
     async with open_registers(cluster, measured_variants(cluster.b)[task.variant], task.client) as registers:
         names = [b"%d" % number for number in task.registers]

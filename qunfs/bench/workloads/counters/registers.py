@@ -7,11 +7,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from typing import Final
 
-from qunfs.bench.harness.document import Figures
+from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.harness.runs import Servers, Tell, Timing
 from qunfs.bench.system import System
 from qunfs.bench.workloads.counters.counter import Load, measure, tasks_of
-from qunfs.bench.workloads.counters.register_client import Task, measured_variants
+from qunfs.bench.workloads.counters.register_client import RegisterClientParameters, measured_variants
 
 WORKLOAD: Final = "registers"
 OBJECTS: Final = "Q/U"
@@ -41,7 +41,8 @@ def measure_load(system: System, servers: Servers, load: Load, timing: Timing, t
         return measure(system, servers, load, timing, tell)
     variant = measured_variants(system.cluster.b)[load.variant]
     tasks = [
-        Task(each.cluster, each.client, each.counters, load.variant, load.operation) for each in tasks_of(system, load)
+        RegisterClientParameters(each.cluster, each.client, each.counters, load.variant, load.operation)
+        for each in tasks_of(system, load)
     ]
     made = measure(system, servers, load, timing, tell, [asdict(task) for task in tasks])
     for figures in (made, *made["runs"]):

@@ -12,10 +12,10 @@ from typing import Any, Final
 import trio
 
 from qunfs.bench.harness import closed_loop
-from qunfs.bench.harness.document import Figures
 from qunfs.bench.harness.metered_service import MeteredService, PhasedRun, open_bench
 from qunfs.bench.harness.metered_service import Task as ServiceTask
 from qunfs.bench.harness.replicas import ask_all
+from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.workloads.counters.counter_client import increment_of, loop_of
 from qunfs.driver.client import QuClient
 from qunfs.protocol.model.errors import LocalError

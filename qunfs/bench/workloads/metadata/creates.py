@@ -10,20 +10,20 @@ from typing import Final
 from qunfs.base.paths import sync_directory
 from qunfs.bench.harness.clients import client_processes
 from qunfs.bench.harness.cpu_usage import cpu_s
-from qunfs.bench.harness.document import Figures, per, record
 from qunfs.bench.harness.mounting import NOT_COUNTED, mounted_with, traffic
 from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.result_format import Figures, per, record
 from qunfs.bench.harness.rounds import blamed_on, in_rounds, set_ratio
 from qunfs.bench.harness.runs import Servers, Tell, Timing, look, loops, progress_of, undisturbed
 from qunfs.bench.system import System
-from qunfs.bench.workloads.metadata.creates_client import Task
+from qunfs.bench.workloads.metadata.creates_client import CreatesClientParameters
 from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.workloads.metadata.creates_client"
 DIRECT: Final = "direct"
 
 
-class Creates:
+class FileCreationBenchmark:
     """The file creation benchmark.  The system must be unmounted, and every run uses a new directory."""
 
     def __init__(self, system: System, servers: Servers, timing: Timing, step: Tell, tell: Tell) -> None:
@@ -56,7 +56,7 @@ class Creates:
 
     def _direct(self, count: int) -> Figures:
         name = secrets.token_hex(8)
-        return self._run(name, [Task(name, str(self._system.cluster.directory), count)])
+        return self._run(name, [CreatesClientParameters(name, str(self._system.cluster.directory), count)])
 
     def _mounted(self, count: int, options: str) -> Figures:
         """Run ``count`` processes that create files through a mount.
@@ -68,14 +68,14 @@ class Creates:
         with mounted_with(self._system, options) as serving:
             directory.mkdir()
             before, before_s = look(servers.pids(), servers.ask()), sum(map(cpu_s, serving))
-            figures = self._run(directory.name, [Task(str(directory))] * count, serving)
+            figures = self._run(directory.name, [CreatesClientParameters(str(directory))] * count, serving)
             sync_directory(directory)
             totals = traffic(before, look(servers.pids(), servers.ask()), servers.q)
             totals["client_cpu_us"] = (sum(map(cpu_s, serving)) - before_s) * 1e6
         costs = {f"{name}_per_op": per(total, self._created[directory.name]) for name, total in totals.items()}
         return {**figures, **costs, **NOT_COUNTED}
 
-    def _run(self, name: str, tasks: Sequence[Task], serving: Sequence[int] = ()) -> Figures:
+    def _run(self, name: str, tasks: Sequence[CreatesClientParameters], serving: Sequence[int] = ()) -> Figures:
         on_progress = progress_of("creates", self._timing, self._tell)
         with client_processes(MODULE, [asdict(task) for task in tasks], self._system.scratch) as clients:
             figures, ended = loops(self._servers, clients, self._timing, on_progress, serving)

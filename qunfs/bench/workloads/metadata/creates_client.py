@@ -24,7 +24,7 @@ from qunfs.protocol.model.operation import Credentials
 
 
 @dataclass(frozen=True, slots=True)
-class Task:
+class CreatesClientParameters:
     """The parameters of one client process."""
 
     directory: str
@@ -35,11 +35,11 @@ class Task:
 
 async def run(fields: dict[str, Any]) -> None:
     """Report readiness, and then create files during each run that the parent process schedules."""
-    task = Task(**fields)
+    task = CreatesClientParameters(**fields)
     await (_at_the_service(task) if task.cluster else _through_a_mount(task))
 
 
-async def _through_a_mount(task: Task) -> None:
+async def _through_a_mount(task: CreatesClientParameters) -> None:
     prefix, numbers = f"{task.directory}/{os.getpid()}-", itertools.count()
 
     async def create() -> None:  # Blocking is harmless, because this process runs only one loop.
@@ -51,7 +51,7 @@ async def _through_a_mount(task: Task) -> None:
     await closed_loop.serve([create], dict, lambda: None)
 
 
-async def _at_the_service(task: Task) -> None:
+async def _at_the_service(task: CreatesClientParameters) -> None:
     cluster = load_cluster(Path(task.cluster))
     who, numbers = Credentials(os.getuid(), os.getgid()), itertools.count()
     async with open_client(cluster, cluster.clients[-1].name, REGISTRY) as core:

@@ -8,8 +8,8 @@ from dataclasses import asdict
 from itertools import groupby
 from typing import Final
 
-from qunfs.bench.harness.document import Figures
 from qunfs.bench.harness.metered_service import MeteredService, require_ok, step
+from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.workloads.postmark import postmark_trace
 from qunfs.bench.workloads.postmark.postmark import Counts, Phase
 from qunfs.bench.workloads.postmark.postmark_trace import Action, Kind

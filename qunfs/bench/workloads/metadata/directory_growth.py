@@ -3,8 +3,8 @@
 from functools import partial
 from typing import Final
 
-from qunfs.bench.harness.document import Figures
 from qunfs.bench.harness.metered_service import WARM_UP, MeteredService, PhasedRun, require_ok, step
+from qunfs.bench.harness.result_format import Figures
 from qunfs.nfs.types import COOKIE_VERIFIER, createmode3, nfs_fh3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError

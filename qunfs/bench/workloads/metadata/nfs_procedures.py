@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, Protocol
 
-from qunfs.bench.harness.document import Figures
 from qunfs.bench.harness.metered_service import WARM_UP, MeteredService, PhasedRun, require_ok, step
+from qunfs.bench.harness.result_format import Figures
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import (
     ACCESS3_READ,

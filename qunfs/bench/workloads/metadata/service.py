@@ -4,9 +4,9 @@ from dataclasses import asdict
 from typing import Final
 
 from qunfs.bench.harness.clients import single_run
-from qunfs.bench.harness.document import Figures, medians_of_parts, record
 from qunfs.bench.harness.metered_service import Task
 from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.result_format import Figures, medians_of_parts, record
 from qunfs.bench.harness.runs import Tell, repeated
 from qunfs.bench.system import System
 from qunfs.bench.workloads.postmark import postmark_trace

@@ -10,8 +10,8 @@ from typing import Any
 
 from qunfs.base import garbage_collection
 from qunfs.bench.harness import closed_loop
-from qunfs.bench.harness.document import Figures
 from qunfs.bench.harness.metered_service import MeteredService, Task, open_bench, require_ok
+from qunfs.bench.harness.result_format import Figures
 
 
 async def run(fields: dict[str, Any]) -> None:

@@ -44,7 +44,7 @@ COUNTER: Final = 1 << 32
 EVERYBODY: Final = Rights(True, Squash.NONE, (0, 2**32 - 2), (0, 2**32 - 2))
 
 
-class InProcess:
+class InProcessClient:
     """A QueryUpdate implementation that delivers messages to in-process replicas by direct calls.
 
     ``spent_ns`` collects the time that a replica took for each message.
@@ -110,19 +110,19 @@ class InProcess:
 class RootCaller:
     """A MetadataService together with the root user's credentials for calling it."""
 
-    def __init__(self, core: InProcess, n: int) -> None:
+    def __init__(self, core: InProcessClient, n: int) -> None:
         self.service, self.credentials = MetadataService(core, n, CHANCE.getrandbits), ROOT_USER
 
 
 @contextmanager
-def in_process(b: int) -> Iterator[InProcess]:
+def in_process(b: int) -> Iterator[InProcessClient]:
     """Yield a client with in-process replicas, whose stores are in a temporary directory."""
     with tempfile.TemporaryDirectory(prefix="qunfs-bench-") as directory, ExitStack() as stack:
-        yield InProcess(Path(directory), b, stack)
+        yield InProcessClient(Path(directory), b, stack)
 
 
 async def measure(
-    core: InProcess, call: Callable[[int], Awaitable[Any]], count: int, check: Callable[[Any], object]
+    core: InProcessClient, call: Callable[[int], Awaitable[Any]], count: int, check: Callable[[Any], object]
 ) -> tuple[float, float]:
     """Return the median microseconds per request at a replica and per operation at the client.
 
@@ -146,7 +146,7 @@ def _counter(name: str) -> Call:
     return Call(f"counter.{name}", ((COUNTER, COUNTER_TYPE),), pack(None), ROOT_USER, home=COUNTER)
 
 
-async def run(core: InProcess, n: int, count: int, tell: Callable[[str], None]) -> None:
+async def run(core: InProcessClient, n: int, count: int, tell: Callable[[str], None]) -> None:
     """Measure increment, fetch and the NFS procedures, and pass a Markdown table row for each to ``tell``."""
 
     def check_status(result: Result) -> None:

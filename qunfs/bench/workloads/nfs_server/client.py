@@ -13,9 +13,9 @@ from functools import partial
 from typing import Any
 
 from qunfs.bench.harness import closed_loop
-from qunfs.bench.harness.closed_loop import Recorder, run_schedule, say
-from qunfs.bench.workloads.nfs_server.over_fuse import OverFuse
-from qunfs.bench.workloads.nfs_server.over_nfs import Address, OverNfs
+from qunfs.bench.harness.closed_loop import LatencyRecorder, run_schedule, say
+from qunfs.bench.workloads.nfs_server.over_fuse import FuseDirectoryClient
+from qunfs.bench.workloads.nfs_server.over_nfs import Address, NfsDirectoryClient
 from qunfs.bench.workloads.nfs_server.workloads import Directory, Worker
 
 
@@ -32,7 +32,7 @@ class Job:
 
 def opened(address: Address | None, top: str) -> contextlib.closing[Directory]:
     """Open the root of an NFS export, or of a mount if ``address`` is None, as a context manager."""
-    return contextlib.closing(OverNfs(Address(*address), top) if address else OverFuse(top))
+    return contextlib.closing(NfsDirectoryClient(Address(*address), top) if address else FuseDirectoryClient(top))
 
 
 async def run(task: dict[str, Any]) -> None:
@@ -55,7 +55,7 @@ async def _work(job: Job, number: int, messages: AsyncIterator[dict[str, Any]]) 
         async def operation() -> None:  # Blocking is harmless, because this process runs only one operation at a time.
             once()
 
-        await run_schedule(await anext(messages), [operation], recorder_of=partial(Recorder, counts_first=True))
+        await run_schedule(await anext(messages), [operation], recorder_of=partial(LatencyRecorder, counts_first=True))
         await anext(messages)
     return worker
 

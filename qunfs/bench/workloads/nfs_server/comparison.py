@@ -9,11 +9,11 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from qunfs.bench.harness.clients import Clients, client_processes
+from qunfs.bench.harness.clients import ClientProcessGroup, client_processes
 from qunfs.bench.harness.cpu_usage import cpu_s
-from qunfs.bench.harness.document import WITHOUT_SERVERS, Figures, per, record
 from qunfs.bench.harness.mounting import NOT_COUNTED, NoServers, mounted_with, traffic
 from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.result_format import WITHOUT_SERVERS, Figures, per, record
 from qunfs.bench.harness.rounds import blamed_on, in_rounds, set_ratio
 from qunfs.bench.harness.runs import Servers, Tell, Timing, look, loops, progress_of, undisturbed
 from qunfs.bench.system import System
@@ -34,7 +34,7 @@ Runs = dict[tuple[str, int], Figures]
 """One server's results in one round, by operation and number of clients."""
 
 
-class Comparison:
+class NfsServerBenchmark:
     """The NFS server benchmark.  The system must be unmounted; ``files`` is PostMark's file count over all clients."""
 
     def __init__(self, system: System, servers: Servers, timing: Timing, files: int, step: Tell, tell: Tell) -> None:
@@ -54,7 +54,7 @@ class Comparison:
         self._check()
         return sorted(records, key=lambda one: (OPERATIONS.index(one["operation"]), counts.index(one["clients"])))
 
-    def _turn(self, variant: str, groups: Mapping[int, Clients], number: int) -> list[Figures]:
+    def _turn(self, variant: str, groups: Mapping[int, ClientProcessGroup], number: int) -> list[Figures]:
         runs: Runs = {}
         home = f"{variant}-{number}"
         with VARIANTS[variant](self._system) as serving, opened(serving.address, serving.top) as at:
@@ -71,7 +71,13 @@ class Comparison:
         return [self._record(variant, operation, count, run) for (operation, count), run in runs.items()]
 
     def _run(
-        self, variant: str, serving: RunningServer, at: Directory, home: str, operation: str, clients: Clients
+        self,
+        variant: str,
+        serving: RunningServer,
+        at: Directory,
+        home: str,
+        operation: str,
+        clients: ClientProcessGroup,
     ) -> Figures:
         """Measure one run in a new directory.
 

@@ -15,7 +15,7 @@ _READ_BYTES: Final = 16 * 1024
 """Read size, larger than any file that PostMark creates."""
 
 
-class OverFuse:
+class FuseDirectoryClient:
     """A :class:`qunfs.bench.workloads.nfs_server.workloads.Directory` that uses system calls on a mount."""
 
     def __init__(self, path: str) -> None:

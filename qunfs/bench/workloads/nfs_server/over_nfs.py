@@ -26,11 +26,11 @@ _ACCEPTED: Final = uints(REPLY, 0, AUTH_NONE, 0, 0)
 """The RPC header that follows the xid in the reply to a successfully executed call."""
 
 
-class _Mount(IntEnum):
+class _MountProcedure(IntEnum):
     MNT = 1
 
 
-class _Nfs(IntEnum):
+class _NfsProcedure(IntEnum):
     GETATTR = 1
     LOOKUP = 3
     READ = 6
@@ -83,12 +83,12 @@ class _Connection:
         self._socket.close()
 
 
-class OverNfs:
+class NfsDirectoryClient:
     """A :class:`qunfs.bench.workloads.nfs_server.workloads.Directory` that sends NFSv3 calls to a server."""
 
     def __init__(self, address: Address, export: str) -> None:
         with contextlib.closing(_Connection(address.network, address.mount_port, _MOUNT_V3)) as mounting:
-            self._directory = opaque(read_handle(mounting.call(_Mount.MNT, opaque(os.fsencode(export)))))
+            self._directory = opaque(read_handle(mounting.call(_MountProcedure.MNT, opaque(os.fsencode(export)))))
         self._server = _Connection(address.network, address.port, _NFS_V3)
         self._handles: dict[str, bytes] = {}
 
@@ -96,13 +96,15 @@ class OverNfs:
         return self._directory + opaque(name.encode())
 
     def mkdir(self, name: str) -> None:
-        self._server.call(_Nfs.MKDIR, self._diropargs(name), _only_mode(0o755))
+        self._server.call(_NfsProcedure.MKDIR, self._diropargs(name), _only_mode(0o755))
 
     def enter(self, name: str) -> None:
-        self._directory = opaque(read_handle(self._server.call(_Nfs.LOOKUP, self._diropargs(name))))
+        self._directory = opaque(read_handle(self._server.call(_NfsProcedure.LOOKUP, self._diropargs(name))))
 
     def create(self, name: str, data: bytes) -> None:
-        reply = self._server.call(_Nfs.CREATE, self._diropargs(name), uint(createmode3.GUARDED), _only_mode(0o644))
+        reply = self._server.call(
+            _NfsProcedure.CREATE, self._diropargs(name), uint(createmode3.GUARDED), _only_mode(0o644)
+        )
         if not reply.boolean():
             raise LocalError("CREATE was answered without a handle")
         self._handles[name] = opaque(read_handle(reply))
@@ -110,12 +112,12 @@ class OverNfs:
             self._write(name, 0, data)
 
     def size(self, name: str) -> int:
-        reply = self._server.call(_Nfs.GETATTR, self._handles[name])
+        reply = self._server.call(_NfsProcedure.GETATTR, self._handles[name])
         reply.fixed(_BEFORE_SIZE_BYTES)
         return reply.hyper()
 
     def read(self, name: str) -> bytes:
-        reply = self._server.call(_Nfs.READ, self._handles[name], hyper(0), uint(self.size(name)))
+        reply = self._server.call(_NfsProcedure.READ, self._handles[name], hyper(0), uint(self.size(name)))
         _skip_optional(reply, _FATTR_BYTES)
         _count, _eof = reply.uint(), reply.boolean()
         return reply.opaque(DATA_BYTES_MAX)
@@ -125,14 +127,14 @@ class OverNfs:
 
     def _write(self, name: str, offset: int, data: bytes) -> None:
         all_and_stable = uints(len(data), _FILE_SYNC)
-        reply = self._server.call(_Nfs.WRITE, self._handles[name], hyper(offset), all_and_stable, opaque(data))
+        reply = self._server.call(_NfsProcedure.WRITE, self._handles[name], hyper(offset), all_and_stable, opaque(data))
         _skip_optional(reply, _WCC_ATTR_BYTES)
         _skip_optional(reply, _FATTR_BYTES)
         if not reply.rest().startswith(all_and_stable):
             raise LocalError("a WRITE was cut short or not made stable")
 
     def remove(self, name: str) -> None:
-        self._server.call(_Nfs.REMOVE, self._diropargs(name))
+        self._server.call(_NfsProcedure.REMOVE, self._diropargs(name))
         del self._handles[name]
 
     def close(self) -> None:

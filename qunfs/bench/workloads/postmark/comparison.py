@@ -9,22 +9,22 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs.bench.harness.document import Figures
+from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.harness.rounds import in_rounds
 from qunfs.bench.harness.runs import FaultScope, Tell, undisturbed
-from qunfs.bench.harness.targets import Target, adjust_disturbance, name_of, set_shares
+from qunfs.bench.harness.targets import BenchmarkTarget, adjust_disturbance, name_of, set_shares
 from qunfs.bench.workloads.postmark import mounted
 
 NOCTO: Final = "fuse, nocto"
 
 
-def in_turns(places: Sequence[Target], scratch: Path, repeat: int, step: Tell, **given: Any) -> list[Figures]:
+def in_turns(places: Sequence[BenchmarkTarget], scratch: Path, repeat: int, step: Tell, **given: Any) -> list[Figures]:
     """Run PostMark ``repeat`` times on each file system in ``places``, and return one result record for each.
 
     The first must be a qunfs mount.  Raises LocalError if PostMark reports errors or wrong counts, or if a mount fails.
     """
 
-    def once(place: Target, strike: FaultScope) -> Figures:
+    def once(place: BenchmarkTarget, strike: FaultScope) -> Figures:
         made = place.configuration
         each = {**given, "repeat": 1, "attempts": 1, "judge": partial(adjust_disturbance, place), "strike": strike}
         with place.mounted() as serving:
@@ -32,7 +32,7 @@ def in_turns(places: Sequence[Target], scratch: Path, repeat: int, step: Tell, *
                 return {**made, **mounted.on_directory(place.root, scratch, made["variant"], serving, **each)}
             return mounted.measure(made, place.root, scratch, servers=place.servers, clients=lambda: serving, **each)
 
-    def turn(place: Target, _round: int) -> list[Figures]:
+    def turn(place: BenchmarkTarget, _round: int) -> list[Figures]:
         return [undisturbed(partial(place.trial, partial(once, place)), given["attempts"], given["tell"])]
 
     def set_ratios(records: Sequence[Figures]) -> None:

@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
-from qunfs.bench.harness.document import WITHOUT_SERVERS, Figures, per, record
 from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.mounting import NOT_COUNTED, NoServers, traffic
 from qunfs.bench.harness.replicas import configuration
-from qunfs.bench.harness.runs import FaultScope, ResourceSample, Servers, Tell, Window, look, repeated
+from qunfs.bench.harness.result_format import WITHOUT_SERVERS, Figures, per, record
+from qunfs.bench.harness.runs import FaultScope, MeasurementInterval, ResourceSample, Servers, Tell, look, repeated
 from qunfs.bench.system import System
 from qunfs.bench.workloads.postmark import postmark, postmark_trace, transaction_latency
 from qunfs.bench.workloads.postmark.postmark import Phase, Progress, Result
@@ -25,7 +25,7 @@ NOT_SEEN: Final = ("p50", "p90", "p99", "p99.9", "deviation", "max")
 Watch = Callable[[Progress], object]
 
 
-class _Meter:
+class _TransactionPhaseMeter:
     """A progress callback that samples server and machine statistics at the start and end of the transaction phase."""
 
     def __init__(self, servers: Servers, clients: Sequence[int], watch: Watch, strike: FaultScope) -> None:
@@ -57,7 +57,7 @@ class _Meter:
         memory = max(map(rss_bytes, self._clients), default=0) / 1e6
         done, seconds = result.transactions, result.transactions_s
         counters = traffic(before, after, self._servers.q)
-        window = Window(self._servers.n, self._servers.q, before)
+        window = MeasurementInterval(self._servers.n, self._servers.q, before)
         figures = window.figures(after, [0] * done, seconds, client_s, memory, counters)
         latency = {
             **(summary(latencies_ns) if latencies_ns else dict.fromkeys(NOT_SEEN)),
@@ -97,7 +97,7 @@ def measure(
 
     def once(_number: int) -> Figures:
         os.sync()  # Flush earlier writes, so that their disk I/O does not fall into this run.
-        meter = _Meter(servers or NoServers(), clients(), watch, strike)
+        meter = _TransactionPhaseMeter(servers or NoServers(), clients(), watch, strike)
         paced = transaction_latency.changes_of(directory) if "fault" in made else contextlib.nullcontext(list[int]())
         with meter.transactions, paced as times:
             result = postmark.run(directory, scratch, files, transactions, meter)

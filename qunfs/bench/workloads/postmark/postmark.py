@@ -115,7 +115,7 @@ class Result:
         return wrong
 
 
-class Transcript:
+class PostmarkOutputParser:
     """An incremental parser of PostMark's output that tracks phases, progress dots, errors and the final report."""
 
     def __init__(self, now: float) -> None:
@@ -185,7 +185,7 @@ def run(
     program = find_program()
     configuration = scratch / "postmark.conf"
     configuration.write_text(f"set number {files}\nset transactions {transactions}\nrun\nquit\n")
-    transcript = Transcript(time.monotonic())
+    transcript = PostmarkOutputParser(time.monotonic())
     child = subprocess.Popen(
         [program, str(configuration)],
         cwd=directory,
@@ -230,7 +230,7 @@ def expected_counts(scratch: Path, files: int, transactions: int) -> Counts:
 
 def _follow(
     child: "subprocess.Popen[bytes]",
-    transcript: Transcript,
+    transcript: PostmarkOutputParser,
     files: int,
     transactions: int,
     on_progress: Callable[[Progress], None] | None,
@@ -254,7 +254,7 @@ def _follow(
             on_progress(Progress(transcript.phase, transcript.tenths, share, seconds))
 
 
-def _share(transcript: Transcript, moved: int, files: int, transactions: int) -> float | None:
+def _share(transcript: PostmarkOutputParser, moved: int, files: int, transactions: int) -> float | None:
     """Estimate the completed fraction of PostMark's current phase.
 
     ``moved`` is the bytes of I/O that PostMark has done since it last printed a phase heading or a progress dot.

@@ -61,7 +61,7 @@ def twister(seed: int) -> Callable[[], int]:
     return lambda: generator.getrandbits(32)
 
 
-class _Files:
+class _PostmarkFileTable:
     """PostMark's file table, which has twice as many slots as there are initial files."""
 
     def __init__(self, files: int, seed: int) -> None:
@@ -132,7 +132,7 @@ class _Files:
 
 def actions(files: int, transactions: int, seed: int = SEED) -> Iterator[Action]:
     """Yield all actions of a PostMark run, in order."""
-    table = _Files(files, seed)
+    table = _PostmarkFileTable(files, seed)
     for _ in range(files):
         made = table.create()
         assert made is not None
@@ -152,7 +152,7 @@ def endless(files: int) -> Iterator[list[Action]]:
             yield list(together)
 
 
-def _transaction(table: _Files, number: int) -> Iterator[Action]:
+def _transaction(table: _PostmarkFileTable, number: int) -> Iterator[Action]:
     """Yield one transaction's actions: a read or an append, then a creation or a deletion."""
     is_read = table.below(10) < _BIAS
     entry = table.used_entry()

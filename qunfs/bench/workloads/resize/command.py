@@ -11,7 +11,7 @@ import time
 from typing import Final
 
 from qunfs.bench.harness.cpu_usage import CpuSample, children_cpu_s, foreign, moment, wait_for
-from qunfs.bench.harness.document import FOREIGN_MAX, Figures
+from qunfs.bench.harness.result_format import FOREIGN_MAX, Figures
 from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import System, command_line, processes_of
 from qunfs.protocol.model.errors import LocalError

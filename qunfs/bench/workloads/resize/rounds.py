@@ -3,14 +3,14 @@
 from collections.abc import Sequence
 from typing import Final
 
-from qunfs.bench.harness.document import MEASURED, Figures, record
 from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.result_format import MEASURED, Figures, record
 from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import System, mount
 from qunfs.bench.workloads.postmark.background_load import Span, repeated, speed_against
 from qunfs.bench.workloads.resize.command import ResizeProcess
 from qunfs.bench.workloads.resize.probe import LatencyProbe
-from qunfs.bench.workloads.scale.filling import fill
+from qunfs.bench.workloads.scale.tree_loader import fill
 from qunfs.protocol.model.errors import LocalError
 
 _RUNS_BEFORE: Final = 3

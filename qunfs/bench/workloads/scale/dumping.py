@@ -21,7 +21,7 @@ from qunfs.bench.harness.replicas import running_pids
 from qunfs.bench.system import QUNFS
 from qunfs.bench.workloads.scale.large_directory import temporary_cluster
 from qunfs.cluster import Cluster
-from qunfs.dump.lines import Directory, End, Header, Item, Line, Name, pack_line
+from qunfs.dump.lines import Directory, EntryLine, Header, Line, ObjectMetadata, TrailerLine, pack_line
 from qunfs.objects.codes import REPLICATED, ftype3
 from qunfs.objects.ids import ROOT, new_id
 from qunfs.objects.state import DIRECTORY_BYTES, Attributes
@@ -47,16 +47,16 @@ def tree(files: int, entries: int, contents: Contents | None = None) -> Iterator
         yield _directory(obj, of_these)
         for number in range(of_these):
             root, size = contents(place * entries + number) if contents else (b"", number)
-            item = Item(_attributes(ftype3.NF3REG, size, REPLICATED if contents else bytes(range(16))), root)
+            item = ObjectMetadata(_attributes(ftype3.NF3REG, size, REPLICATED if contents else bytes(range(16))), root)
             file = new_id(obj % _N, _N, False, rng.getrandbits)
-            yield Name(obj, NAMES[1] % number, number + 3, file, ftype3.NF3REG, item)
+            yield EntryLine(obj, NAMES[1] % number, number + 3, file, ftype3.NF3REG, item)
     yield _directory(ROOT, count)
     for place, obj in enumerate(directories):
-        yield Name(ROOT, NAMES[0] % place, place + 3, obj, ftype3.NF3DIR, None)
+        yield EntryLine(ROOT, NAMES[0] % place, place + 3, obj, ftype3.NF3DIR, None)
 
 
 def _directory(obj: int, names: int) -> Directory:
-    return Directory(obj, ROOT, names + 3, Item(_attributes(ftype3.NF3DIR, DIRECTORY_BYTES, b"")))
+    return Directory(obj, ROOT, names + 3, ObjectMetadata(_attributes(ftype3.NF3DIR, DIRECTORY_BYTES, b"")))
 
 
 def _attributes(kind: ftype3, size: int, store: bytes) -> Attributes:
@@ -73,8 +73,8 @@ def write(path: Path, files: int, entries: int, contents: Contents | None = None
             digest.update(packed)
             file.write(packed)
             directories += isinstance(line, Directory)
-            names += isinstance(line, Name)
-        file.write(pack_line(End(directories, files, names, True, digest.hexdigest())))
+            names += isinstance(line, EntryLine)
+        file.write(pack_line(TrailerLine(directories, files, names, True, digest.hexdigest())))
     return names
 
 

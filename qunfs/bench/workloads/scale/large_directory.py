@@ -42,7 +42,7 @@ def name_of(number: int) -> bytes:
     return b"entry%09d" % number
 
 
-class Measurement:
+class DirectorySizeBenchmark:
     """One directory of each size, and the CPU time measured for NFS procedures in them."""
 
     def __init__(self, made: Cluster, service: MetadataService, sizes: list[int]) -> None:
@@ -130,7 +130,7 @@ def temporary_cluster(b: int) -> Iterator[Cluster]:
 async def measure(made: Cluster, sizes: list[int], batches: int) -> str:
     """Fill the directories, run the measurement, and return the table of costs."""
     async with open_client(made, None, REGISTRY) as core:
-        measurement = Measurement(made, MetadataService(core, made.n, SystemRandom().getrandbits), sizes)
+        measurement = DirectorySizeBenchmark(made, MetadataService(core, made.n, SystemRandom().getrandbits), sizes)
         await measurement.fill()
         await measurement.run(1)
         measurement.costs.clear()  # Discard the first batch, which is slower because it is the warm-up.

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.bench.harness.clients import single_run
-from qunfs.bench.harness.document import Figures, medians_of_parts, record
 from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.result_format import Figures, medians_of_parts, record
 from qunfs.bench.harness.runs import Servers, Tell, Timing
 from qunfs.bench.system import System
 from qunfs.bench.workloads.counters import counter

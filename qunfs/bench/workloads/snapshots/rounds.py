@@ -8,12 +8,12 @@ from typing import Final
 import trio
 
 from qunfs.bench.harness.cpu_usage import foreign, moment, wait_for
-from qunfs.bench.harness.document import FOREIGN_MAX, MEASURED, Figures, record, significant
 from qunfs.bench.harness.replicas import configuration, running_pids
+from qunfs.bench.harness.result_format import FOREIGN_MAX, MEASURED, Figures, record, significant
 from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import System, command_line, mount
 from qunfs.bench.workloads.postmark.background_load import repeated, speed_against
-from qunfs.bench.workloads.scale.filling import fill
+from qunfs.bench.workloads.scale.tree_loader import fill
 from qunfs.bench.workloads.snapshots.writer import rewrite
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks import placing

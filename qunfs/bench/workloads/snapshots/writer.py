@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterable
 from typing import Final
 
-from qunfs.bench.workloads.scale import dumping, filling
+from qunfs.bench.workloads.scale import dumping, tree_loader
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.encryption import ContentsCipher
 from qunfs.blocks.names import name_of
@@ -30,7 +30,7 @@ async def rewrite(cluster: Cluster, numbers: Iterable[int]) -> float:
         service = MetadataService(core, cluster.n, secrets.randbits)
         for number in numbers:
             began, block, obj = time.monotonic(), seal.seal(os.urandom(_BYTES)), ROOT
-            for pattern, place in zip(dumping.NAMES, divmod(number, filling.ENTRIES), strict=True):
+            for pattern, place in zip(dumping.NAMES, divmod(number, tree_loader.ENTRIES), strict=True):
                 obj = (await service.lookup(SUPERUSER, obj, pattern % place)).object
             await blocks.put({name_of(block): block})
             done = await service.commit(

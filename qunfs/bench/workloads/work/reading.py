@@ -20,15 +20,15 @@ from random import Random
 from statistics import median
 from typing import Final
 
-from qunfs.bench.harness.document import Figures, record, significant
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.replicas import observed
+from qunfs.bench.harness.result_format import Figures, record, significant
 from qunfs.bench.harness.runs import Tell
-from qunfs.bench.harness.targets import Target, mounts_of, name_of, processes_behind
+from qunfs.bench.harness.targets import BenchmarkTarget, mounts_of, name_of, processes_behind
 from qunfs.bench.system import System, command_line, processes_of, scratch_name, temporary_directory
 from qunfs.bench.workloads.work.line import behind
 from qunfs.bench.workloads.work.runner import measure, take_turns, whole
-from qunfs.bench.workloads.work.steps import COMMIT, UNTAR, Job, Step
+from qunfs.bench.workloads.work.steps import COMMIT, UNTAR, CommandWorkload, Step
 from qunfs.cluster.model import TCP_ONLY
 from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
@@ -74,7 +74,7 @@ _MOUNTS: Final = (
 _AFTER_EXPIRY: Final = ("tar", "git-status")
 
 
-class ReadingJob(Job):
+class ReadingJob(CommandWorkload):
     """The input tree of the reading steps, and their expected output as recorded in an ordinary directory."""
 
     known = (_WRITE, *(step for steps in _MOUNTS for step in steps))
@@ -96,22 +96,22 @@ class ReadingJob(Job):
 
 
 @dataclass(frozen=True, slots=True)
-class Reader:
+class ReaderMount:
     """A file system under test and the command that mounts it for reading.
 
     ``place.root`` is the scratch directory on the other mount, which wrote the files.
     """
 
-    place: Target
+    place: BenchmarkTarget
     command: str
     """A shell command that mounts the parent of ``place.root`` at $MOUNTPOINT, and then returns."""
     line: int | None = None
     """Pid of the process that delays the mount's packets to and from its servers, or None for no added delay."""
 
-    def at(self, delay_ms: float, line: int | None) -> "Reader":
+    def at(self, delay_ms: float, line: int | None) -> "ReaderMount":
         """Return a copy of this reader whose packets are delayed by the process with pid ``line``, if any."""
         configuration = self.place.configuration | {"delay_ms": delay_ms, "delay_line": line is not None}
-        return Reader(replace(self.place, configuration=configuration), self.command, line)
+        return ReaderMount(replace(self.place, configuration=configuration), self.command, line)
 
     @contextlib.contextmanager
     def mounted(self, scratch: Path) -> Iterator[tuple[Path, list[int]]]:
@@ -148,8 +148,8 @@ class Reader:
 
 
 @contextlib.contextmanager
-def readers_of(system: System, job: ReadingJob, variants: Mapping[str, str]) -> Iterator[list[Reader]]:
-    """Mount the cluster, write the tree, and yield a :class:`Reader` per set of mount options.  Raises LocalError."""
+def readers_of(system: System, job: ReadingJob, variants: Mapping[str, str]) -> Iterator[list[ReaderMount]]:
+    """Mount the cluster, write the tree, and yield a :class:`ReaderMount` per option set.  Raises LocalError."""
     root = system.mountpoint / scratch_name()
     # Unmount after writing, so that the first reader need not recall the writer's delegations.
     with mounted_with(system, ""):
@@ -159,7 +159,7 @@ def readers_of(system: System, job: ReadingJob, variants: Mapping[str, str]) -> 
     mount = f'{shlex.join(command_line(system, "mount"))} "$MOUNTPOINT" --contents "$MOUNTPOINT.contents"'
     with observed(system) as servers, mounted_with(system, "") as writer:
         yield [
-            Reader(
+            ReaderMount(
                 replace(place, root=root, pids=writer),
                 f"{mount} {shlex.join(['--client', system.clients[1], '-o', options])}",
             )
@@ -168,7 +168,7 @@ def readers_of(system: System, job: ReadingJob, variants: Mapping[str, str]) -> 
 
 
 def read_in_turns(
-    job: ReadingJob, readers: Sequence[Reader], repeat: int, attempts: int, step: Tell, tell: Tell
+    job: ReadingJob, readers: Sequence[ReaderMount], repeat: int, attempts: int, step: Tell, tell: Tell
 ) -> list[Figures]:
     """Time the reading commands on each file system, and return a result record for each, with a part per command.
 
@@ -177,7 +177,7 @@ def read_in_turns(
     places = [reader.place for reader in readers]
     lines = [reader.line for reader in readers if reader.line is not None]
 
-    def once(reader: Reader) -> Figures:
+    def once(reader: ReaderMount) -> Figures:
         run = _turn(job, reader, [*processes_behind(places), *lines], tell)
         what = {"workload": "reading", "operation": "all steps"}
         return record(reader.place.configuration | what, [run], entries=job.entries, seed=job.seed, opens=OPENS)
@@ -185,7 +185,7 @@ def read_in_turns(
     return take_turns(places, [partial(once, reader) for reader in readers], repeat, attempts, step, tell)
 
 
-def _turn(job: ReadingJob, reader: Reader, others: Sequence[int], tell: Tell) -> Figures:
+def _turn(job: ReadingJob, reader: ReaderMount, others: Sequence[int], tell: Tell) -> Figures:
     """Run all reading commands once, then time opens of a cached file and count opens that see stale data."""
     place, parts, probes = reader.place, [], {}
     for steps in _MOUNTS:

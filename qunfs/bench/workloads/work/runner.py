@@ -16,7 +16,8 @@ from typing import Final
 
 from qunfs.base.paths import sync_directory
 from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
-from qunfs.bench.harness.document import (
+from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
+from qunfs.bench.harness.result_format import (
     FOREIGN_MAX,
     PERCENTILE_FIELDS,
     Figures,
@@ -25,28 +26,29 @@ from qunfs.bench.harness.document import (
     record,
     significant,
 )
-from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
 from qunfs.bench.harness.rounds import in_rounds
-from qunfs.bench.harness.runs import FaultScope, Servers, Tell, Window, combined, look, undisturbed
-from qunfs.bench.harness.targets import Target as Target
+from qunfs.bench.harness.runs import FaultScope, MeasurementInterval, Servers, Tell, combined, look, undisturbed
+from qunfs.bench.harness.targets import BenchmarkTarget as BenchmarkTarget
 from qunfs.bench.harness.targets import adjust_disturbance, processes_behind
 from qunfs.bench.harness.targets import mounts_of as mounts_of
 from qunfs.bench.harness.targets import name_of as name_of
 from qunfs.bench.harness.targets import set_shares as set_shares
 from qunfs.bench.harness.targets import yardsticks as yardsticks
-from qunfs.bench.workloads.work.steps import Job, Step
+from qunfs.bench.workloads.work.steps import CommandWorkload, Step
 
 _WHAT: Final = {"workload": "work", "operation": "all steps"}
 _UNKNOWN: Final = {**NOT_COUNTED, "latency_us": dict.fromkeys(PERCENTILE_FIELDS), "projected_ops_per_s": None}
 
 
-def in_turns(job: Job, places: Sequence[Target], repeat: int, attempts: int, step: Tell, tell: Tell) -> list[Figures]:
+def in_turns(
+    job: CommandWorkload, places: Sequence[BenchmarkTarget], repeat: int, attempts: int, step: Tell, tell: Tell
+) -> list[Figures]:
     """Time the job's commands on each file system, and return a result record for each, with a part per command.
 
     Raises LocalError if a command fails or its result is wrong.
     """
 
-    def once(place: Target, strike: FaultScope) -> Figures:
+    def once(place: BenchmarkTarget, strike: FaultScope) -> Figures:
         run = _all_steps(job, place, processes_behind(places), tell, strike)
         return record(place.configuration | _WHAT, [run], entries=job.entries, seed=job.seed, **job.postmark)
 
@@ -55,7 +57,7 @@ def in_turns(job: Job, places: Sequence[Target], repeat: int, attempts: int, ste
 
 
 def take_turns(
-    places: Sequence[Target],
+    places: Sequence[BenchmarkTarget],
     trials: Sequence[Callable[[], Figures]],
     repeat: int,
     attempts: int,
@@ -75,7 +77,9 @@ def take_turns(
     return [{**one, "parts": medians_of_parts([run["parts"] for run in one["runs"]])} for one in records]
 
 
-def _all_steps(job: Job, place: Target, others: Sequence[int], tell: Tell, strike: FaultScope) -> Figures:
+def _all_steps(
+    job: CommandWorkload, place: BenchmarkTarget, others: Sequence[int], tell: Tell, strike: FaultScope
+) -> Figures:
     """Run all commands once on one file system, remounting before each cold-cache one.  Then verify and clean up."""
     top, what = place.root / "work", name_of(place.configuration)
     parts = []
@@ -101,10 +105,10 @@ def _all_steps(job: Job, place: Target, others: Sequence[int], tell: Tell, strik
 
 
 def measure(
-    job: Job,
+    job: CommandWorkload,
     step: Step,
     top: Path,
-    place: Target,
+    place: BenchmarkTarget,
     serving: Sequence[int],
     others: Sequence[int],
     strike: FaultScope = contextlib.nullcontext,
@@ -136,7 +140,7 @@ def measure(
     job.check_output(step, output)
 
     memory_mb, counters = max(map(rss_bytes, serving), default=0) / 1e6, traffic(before, after, servers.q)
-    window = Window(servers.n, servers.q, before)
+    window = MeasurementInterval(servers.n, servers.q, before)
     figures = window.figures(after, [0] * job.entries, None, mount_s, memory_mb, counters, programs_s)
     timed = {"seconds": significant(seconds), "ops_per_s": per(job.entries, seconds)}
     return adjust_disturbance(place, {"operation": step.name, "cold": step.cold, **figures, **timed})

@@ -98,7 +98,7 @@ def steps_for(names: Collection[str], steps: Sequence[Step] = (*STEPS, *ON_REQUE
     return [step for step in steps if step.name in needed]
 
 
-class Job:
+class CommandWorkload:
     """The selected steps, with their input files in ``source`` and their expected results.
 
     The constructor generates the input, and runs the steps in an ordinary directory to record the expected results.  It

@@ -57,7 +57,7 @@ class _Submission:
         self.began: Final = began
 
 
-class _Bundle:
+class _PendingRequest:
     """Operations that were sent in one request, and the replies received for them so far."""
 
     __slots__ = (
@@ -142,7 +142,7 @@ class PbftClient:
         self._updates: list[_Submission] = []
         """Updates that are waiting to be sent together in the next request (bundle)."""
         self._queries: list[_Submission] = []
-        self._bundles: dict[int, _Bundle] = {}
+        self._bundles: dict[int, _PendingRequest] = {}
         self._status_requests: dict[int, int] = {}
         self._connected: set[int] = set()
         self._failure = ""
@@ -320,7 +320,7 @@ class PbftClient:
     ) -> None:
         """Register the request that is being sent as awaiting replies, and start its retransmission timer."""
         short_bytes_max = short_body_bytes(self._tuning, count)
-        bundle = _Bundle(self._number, works, data, vector, is_read, short_bytes_max, now)
+        bundle = _PendingRequest(self._number, works, data, vector, is_read, short_bytes_max, now)
         self._bundles[bundle.number] = bundle
         if self._due is None or bundle.due < self._due:
             self._due = bundle.due
@@ -329,7 +329,7 @@ class PbftClient:
         """Return the replica that should send long results in full, not as a digest.  It changes with each request."""
         return self._number % len(self._all)
 
-    def _send_again(self, bundle: _Bundle, now: float) -> None:
+    def _send_again(self, bundle: _PendingRequest, now: float) -> None:
         bundle.patience *= 2
         bundle.due = now + bundle.patience
         payload = pack_request(ALL_REPLY, bundle.vector, bundle.data)
@@ -337,7 +337,7 @@ class PbftClient:
         self.counters["requests"] += len(self._all)
         self.counters["retries"] += 1
 
-    def _order_reads(self, bundle: _Bundle, now: float) -> None:
+    def _order_reads(self, bundle: _PendingRequest, now: float) -> None:
         """Resubmit a read-only request for ordering like an update, because too few replies matched (section 5.1)."""
         del self._bundles[bundle.number]
         operations: list[bytes] = []
@@ -351,7 +351,7 @@ class PbftClient:
 
     # ---- replies
 
-    def _count(self, bundle: _Bundle, bit: int, reply: Reply, now: float) -> None:
+    def _count(self, bundle: _PendingRequest, bit: int, reply: Reply, now: float) -> None:
         """Tally a reply, and complete its request on 2f+1 matching replies, or on f+1 that were sent after commit.
 
         Read-only requests always need 2f+1.  Resubmit one for ordering as soon as that has become impossible.
@@ -381,7 +381,7 @@ class PbftClient:
             if best + len(self._all) - heard.bit_count() < self._quorum:
                 self._order_reads(bundle, now)
 
-    def _complete(self, bundle: _Bundle, body: bytes, now: float) -> None:
+    def _complete(self, bundle: _PendingRequest, body: bytes, now: float) -> None:
         del self._bundles[bundle.number]
         results = parse_results_untrusted(body, sum([len(work.operations) for work in bundle.works]))
         at = 0

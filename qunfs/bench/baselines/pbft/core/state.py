@@ -40,7 +40,7 @@ _Value = bytes | tuple[int, int, bytes] | None
 """A row's value: packed bytes, a cached reply that is not packed yet, or None for a deleted row."""
 
 
-class _Object:
+class _ObjectRows:
     """The in-memory rows of one object.  A deleted row has the value None."""
 
     __slots__ = ("keys", "prefix", "rows")
@@ -63,7 +63,7 @@ class ServiceState:
         self._rows = rows
         self.executed = 0
         """Sequence number of the last executed batch."""
-        self._objects: dict[int, _Object] = {}
+        self._objects: dict[int, _ObjectRows] = {}
         self._replies: dict[int, OrderedDict[bytes, tuple[int, int, bytes]]] = {}
         """The reply cache: (sequence number, code, answer) of the latest operation, by client and session."""
         self._changed: dict[bytes, _Value] = {}
@@ -139,7 +139,7 @@ class ServiceState:
             return _BAD
         return int(execution.code), execution.answer
 
-    def _change(self, held: _Object, view: Overlay) -> None:
+    def _change(self, held: _ObjectRows, view: Overlay) -> None:
         changes = view.changes()
         held.rows.update(changes)
         changed, prefix = self._changed, held.prefix
@@ -172,10 +172,10 @@ class ServiceState:
                 results.append((int(execution.code), execution.answer))
         return results
 
-    def _object(self, obj: int) -> _Object:
+    def _object(self, obj: int) -> _ObjectRows:
         held = self._objects.get(obj)
         if held is None:
-            held = self._objects[obj] = _Object(obj)
+            held = self._objects[obj] = _ObjectRows(obj)
         return held
 
     # ---- checkpoints

@@ -1,0 +1,134 @@
+"""Apply changes of servers, clients or keys to a running cluster: the checks beforehand, and the order of reloads.
+
+A server whose keys change is unreachable until it and its peers use the same cluster.toml.  So clients reload first,
+and work without that server.  The other replicas follow, and that server comes last, when all peers know its new keys.
+"""
+
+import shlex
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from qunfs.admin.empty_start import has_data
+from qunfs.admin.servers import running_here
+from qunfs.base.formatting import named
+from qunfs.cluster import Cluster, fork_check, load
+from qunfs.cluster.model import is_loopback
+from qunfs.health import stop_safety
+from qunfs.health.collect import collect_servers
+from qunfs.health.replicas import ClusterStatus, forked, newest
+from qunfs.health.status_queries import cluster_status
+from qunfs.host import mounts, reloading
+from qunfs.host.mounts import MountRecord
+from qunfs.protocol.model.errors import LocalError
+
+MOUNTS_SECONDS_MAX: Final = 15.0
+
+
+def reload_replicas(cluster: Cluster, pause_s: float, show: Callable[[str], None]) -> list[int]:
+    """Make this machine's running replicas reload cluster.toml one at a time, and return their indexes.
+
+    The replica with the newest keys comes last.  Raises a LocalError that names the replicas that did not reload.
+    """
+    running = sorted(running_here(cluster), key=lambda server: _keys_mtime(cluster, server))
+    refused: list[str] = []
+    for place, server in enumerate(running):
+        show(f"{place} of {len(running)} replicas have reloaded it")
+        try:
+            reply = reloading.reload(cluster, server)
+        except LocalError as error:
+            refused.append(str(error))
+            continue
+        if reply is not None and reply.refused:
+            refused.append(f"server {server} still uses version {reply.version}: {reply.refused}")
+        time.sleep(pause_s)
+    if refused:
+        raise LocalError("; ".join(refused))
+    return running
+
+
+def _keys_mtime(cluster: Cluster, server: int) -> float:
+    """Return the modification time of a server's certificate, or 0 if it cannot be read."""
+    try:
+        return cluster.server_tls(server).certificate.stat().st_mtime
+    except (LocalError, OSError):  # The server will report the problem itself.
+        return 0.0
+
+
+def await_mounts(cluster: Cluster, server: int | None, seconds_min: float) -> list[MountRecord]:
+    """Wait until this machine's mounts use the current cluster.toml, and have reached ``server`` if one is given.
+
+    Only mounts report their progress, so wait at least ``seconds_min`` for other clients.  Return the mounts that timed
+    out.  They keep working without the servers that they cannot reach.
+    """
+
+    def is_behind(record: MountRecord) -> bool:
+        return record.file_version < cluster.version or server in record.unreached
+
+    began, names = time.monotonic(), {client.name for client in cluster.clients}  # Removed clients never reload.
+    while True:
+        behind = [record for record in mounts.records(cluster) if record.client in names and is_behind(record)]
+        waited = time.monotonic() - began
+        if waited >= seconds_min and (not behind or waited > MOUNTS_SECONDS_MAX):
+            return behind
+        time.sleep(0.1)
+
+
+def require_newest(directory: Path) -> None:
+    """Raise LocalError if replicas use a cluster.toml that this machine lacks, since a change here would fork it.
+
+    Replicas that cannot be queried now will refuse the fork when they receive it.
+    """
+    cluster = fork_check.checked(load(directory))
+    if len(running_here(cluster)) == cluster.n:
+        return  # All replicas run here, so the local check above covers them.
+    try:
+        status = cluster_status(cluster)
+    except LocalError:  # This machine has no client's keys.
+        return
+    require_newest_of(status)
+
+
+def require_newest_of(status: ClusterStatus) -> None:
+    """Check like :func:`require_newest`, using a status that was already fetched."""
+    cluster, latest, forks = status.cluster, newest(status), forked(status)
+    if latest > cluster.version:
+        what = f"is version {cluster.version}, and replicas use version {latest}"
+    elif status.is_believed(forks):
+        what = f"was not made from the file of {named('replica', forks)}"
+    else:
+        return
+    raise LocalError(
+        f"nothing changed: {cluster.directory / 'cluster.toml'} {what}; "
+        "bring their file here, and make the change again"
+    )
+
+
+def require_others(loaded: Cluster, server: int, action: stop_safety.Action = stop_safety.Action.ROTATE) -> None:
+    """Raise LocalError unless the cluster can spare a server while it gets new keys or is replaced."""
+    view = collect_servers(loaded)
+    require_newest_of(view.status)
+    if view.status.replicas or running_here(loaded):
+        stop_safety.require(view, action, server)
+    elif action is stop_safety.Action.REPLACE:
+        _require_data_of_stopped(loaded, server)
+
+
+def _require_data_of_stopped(cluster: Cluster, server: int) -> None:
+    """Check from local files that a stopped cluster could rebuild a replaced server.  Raises LocalError."""
+    empty = {one for one in range(cluster.n) if cluster.is_here(one) and not has_data(cluster, one)}
+    if len(empty) == cluster.n:
+        if all(is_loopback(one.host) for one in cluster.servers):
+            return  # The cluster has never run.
+        empty = set()  # qunfs init left these directories, and the servers run elsewhere.
+    unsure = sorted(empty.union(one.index for one in cluster.servers if one.replacement) - {server})
+    where = shlex.quote(str(cluster.directory))
+    if len(unsure) >= cluster.t:
+        raise LocalError(
+            f"a new server {server} could not be rebuilt: {named('server', unsure)} may have no data. After a "
+            f"replacement, run: qunfs up {where} && qunfs rebuild {where} --server {unsure[0]}; if more disks are lost "
+            "than t, bring the data back"
+        )
+    if cluster.replicates_contents:
+        raise LocalError(f"no server answers, so the others may lack blocks; give --force, or first: qunfs up {where}")

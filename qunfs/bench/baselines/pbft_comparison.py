@@ -1,0 +1,26 @@
+"""Run the same counter workload on Q/U and on the PBFT baseline, alternating between them."""
+
+from dataclasses import replace
+
+from qunfs.bench.baselines.pbft import runner as pbft
+from qunfs.bench.harness.result_format import Figures
+from qunfs.bench.harness.rounds import Turn, in_rounds, set_ratio
+from qunfs.bench.harness.runs import Servers, Tell, Timing
+from qunfs.bench.system import System
+from qunfs.bench.workloads.counters import counter
+from qunfs.bench.workloads.counters.counter import Load
+
+
+def in_turns(
+    system: System, servers: Servers, group: pbft.Group, load: Load, timing: Timing, tell: Tell
+) -> list[Figures]:
+    """Measure Q/U and PBFT alternately, and return both result records.
+
+    Q/U's record also has ``share_of_pbft``, its throughput divided by PBFT's.
+    """
+    once = replace(timing, repeat=1)
+    turns: list[tuple[str, Turn]] = [
+        ("Q/U", lambda _: [counter.measure(system, servers, load, once, tell)]),
+        ("PBFT", lambda _: [pbft.measure(group, load, once, tell)]),
+    ]
+    return in_rounds(timing.repeat, turns, tell, lambda both: set_ratio("share_of_pbft", both[0]["runs"][0], both[1]))

@@ -1,0 +1,113 @@
+"""Schedule the runs of each workload and fault, alternating between clusters that tolerate different fault counts.
+
+Alternating keeps drift in the machine's speed from being mistaken for the cost of such a *fault level*.
+"""
+
+import math
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from qunfs.bench.harness.result_format import Figures
+from qunfs.bench.harness.rounds import blamed_on, over_rounds
+from qunfs.bench.harness.runs import Tell, Timing, undisturbed
+from qunfs.bench.levels import trials
+from qunfs.bench.levels.faults import FaultHadNoEffect, FaultInjector
+from qunfs.bench.workloads.counters.counter import Load
+from qunfs.bench.workloads.postmark.postmark import find_program
+from qunfs.host.fuse_checks import require_fuse
+from qunfs.protocol.model.errors import LocalError
+
+Trial = Callable[[FaultInjector, str], Figures]
+"""A function that measures one run on a cluster with the named fault, and returns the result record."""
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """Durations and workload sizes for the comparison of fault levels."""
+
+    timing: Timing
+    """Timing of the counter benchmark.  Its ``repeat`` also sets the number of rounds."""
+    postmark: tuple[int, int]
+    """Numbers of PostMark files and transactions."""
+    clients: Sequence[int] = (1, 16)
+    seconds_per_level: float = math.inf
+    """Time budget of the whole comparison, in seconds for each cluster (fault level) that is compared."""
+    short_turns_s: float = 0.0
+    """Seconds per cluster for comparing the healthy clusters in alternating bursts of tens of milliseconds."""
+
+
+QUICK: Final = Plan(
+    Timing(0.5, 0.1, repeat=3, attempts=1), postmark=(50, 150), seconds_per_level=60.0, short_turns_s=18.0
+)
+FULL: Final = Plan(Timing(3.0, 0.7, repeat=3, attempts=2), postmark=(500, 2000), short_turns_s=90.0)
+
+
+def why_no_postmark() -> str | None:
+    """Return the reason why PostMark cannot run on this machine, or None if it can."""
+    try:
+        require_fuse()
+        find_program()
+    except LocalError as error:
+        return str(error)
+    return None
+
+
+def trials_of(plan: Plan, tell: Tell, *, with_postmark: bool = True) -> dict[str, Trial]:
+    """Return the benchmarks that fill the table of fault levels, keyed by display name."""
+    found: dict[str, Trial] = {}
+    if with_postmark:
+        found["PostMark"] = partial(trials.postmark, size=plan.postmark, tell=tell)
+    for count in plan.clients:
+        found[f"counters, {count} at once"] = partial(trials.counters, load=Load(count), timing=plan.timing, tell=tell)
+    return found
+
+
+def rounds(
+    levels: Sequence[FaultInjector],
+    faults: Sequence[str],
+    named: dict[str, Trial],
+    timing: Timing,
+    step: Tell,
+    until: float = math.inf,
+    on_miss: Tell | None = None,
+    *,
+    by_level: bool = False,
+) -> Iterator[list[Figures]]:
+    """Run every benchmark on every cluster under every fault, and yield the merged results so far after each round.
+
+    ``levels`` has one cluster per fault level, and alternate rounds reverse their order.  Do not start another round if
+    it would probably end after the monotonic time ``until``.  With ``by_level``, run all of a cluster's faults
+    consecutively, which makes them easier to compare with its healthy run.
+
+    If a fault fails to affect a run and ``on_miss`` is given, pass it the run's name and skip the run.  Otherwise a
+    failure raises LocalError naming the run.
+    """
+    cells: dict[tuple[str, str, FaultInjector], list[list[Figures]]] = {
+        (name, fault, one): [] for name in named for fault in faults for one in levels if one.among([fault])
+    }
+    for number in range(1, timing.repeat + 1):
+        began = time.monotonic()
+        order = levels if number % 2 else levels[::-1]
+        pairs = [(fault, one) for fault in faults for one in order]
+        if by_level:
+            pairs = [(fault, one) for one in order for fault in faults]
+        for name, fault, level in ((name, *pair) for name in named for pair in pairs):
+            if (name, fault, level) in cells:
+                what = f"round {number}, {name}, {level.name}, {fault}"
+                step(what)
+                with blamed_on(what):
+                    try:
+                        found = undisturbed(partial(named[name], level, fault), timing.attempts, step)
+                    except FaultHadNoEffect:
+                        if on_miss is None:
+                            raise
+                        on_miss(what)
+                    else:
+                        cells[name, fault, level].append([found])
+        seconds = time.monotonic() - began
+        yield [one for done in cells.values() for one in over_rounds(done)]
+        if time.monotonic() + seconds > until:
+            return

@@ -1,0 +1,165 @@
+"""Compare healthy clusters of different fault levels in alternating time slices, so that all see the same noise.
+
+Each slice (*turn*) lasts some tens of milliseconds.  The same rounds also measure one replica's time per update, from
+which the throughput with one machine per server is projected.  The replicas for that projection run in this process,
+one at a time, so they do not compete for CPUs.
+"""
+
+import contextlib
+import random
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from statistics import median
+from typing import Final
+
+import trio
+
+from qunfs.bench.harness.clients import ClientProcessGroup, client_processes
+from qunfs.bench.harness.cpu_usage import children, foreign, moment
+from qunfs.bench.harness.mounting import mounted_with
+from qunfs.bench.harness.replicas import configuration
+from qunfs.bench.harness.result_format import FOREIGN_MAX, Figures, significant
+from qunfs.bench.harness.rounds import PARTS, blamed_on, ratio_of
+from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.servers import projected_ops_per_s
+from qunfs.bench.levels.faults import FaultInjector
+from qunfs.bench.report.published_results import COMPARED_LEVELS
+from qunfs.bench.workloads.counters import counter
+from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, increment_of
+from qunfs.bench.workloads.micro.in_process import InProcessClient, measure
+from qunfs.protocol.model.quorum import threshold
+
+_MODULE: Final = "qunfs.bench.levels.turn_client"
+_TRANSACTIONS: Final = 6
+"""PostMark transactions in each brief measurement of a cluster.  A fixed count gives all clusters the same work."""
+_LATENCY_S: Final = 0.015
+_THROUGHPUT_S: Final = 0.05
+_INCREMENTS: Final = 8
+_PASSES: Final = {"PostMark": 1, "latency": 3, "throughput": 1, "projection": 3}
+"""Brief measurements of each cluster per round, by metric.  The shortest vary most and cost least, so get more."""
+_WARM_UP_ROUNDS: Final = 2
+
+
+@dataclass(slots=True)
+class _Series:
+    """The samples of one metric at one fault level, and the function that takes the next sample."""
+
+    level: Figures
+    take_turn: Callable[[], float]
+    values: list[float] = field(default_factory=list)
+
+
+def compare(
+    levels: Sequence[FaultInjector], loads: Sequence[int], files: int | None, seconds: float, step: Tell
+) -> Figures:
+    """Measure clusters of several fault levels alternately for about ``seconds``, and return the samples as JSON.
+
+    The result is the ``turns`` object of levels.json.  ``loads`` lists numbers of clients.  The smallest is used for
+    latency and the largest for throughput.  ``files`` is the number of PostMark files, or None to skip PostMark.
+    Raises LocalError.
+    """
+    with contextlib.ExitStack() as stack:
+        measures: dict[str, list[_Series]] = {}
+        pids: list[int] = []
+        for level in sorted(levels, key=lambda one: (one.system.cluster.b, one.system.cluster.n)):
+            step(f"{level.name}: starting the clients")
+            if files:
+                pids += stack.enter_context(mounted_with(level.system, ""))
+            client = stack.enter_context(_client(level, max(loads), files))
+            replicas = level.servers.pids()
+            pids += [*client.pids, *replicas, *(child for pid in replicas for child in children(pid))]
+            made = configuration(level.system, "")
+            about = {name: made[name] for name in ("b", "t", "n", "cluster")}
+            turns = {"PostMark": partial(_postmark, client)} if files else {}
+            turns["latency"] = partial(_latency_ms, client, min(loads))
+            turns["throughput"] = partial(_throughput, client, max(loads))
+            for name, turn in turns.items():
+                measures.setdefault(name, []).append(_Series(about, turn))
+        if levels[0].system.is_temporary:
+            step("preparing the projection")
+            measures["projection"] = list(_projections(levels, stack))
+        before = moment(pids)
+        rounds = _take_turns(measures, seconds, step)
+        others = foreign(before, moment(pids)).share
+    series = [one for name, same in measures.items() for one in _described(name, same)]
+    return {"rounds": rounds, "foreign_cpu": significant(others), "disturbed": others > FOREIGN_MAX, "series": series}
+
+
+def _take_turns(measures: dict[str, list[_Series]], seconds: float, step: Tell) -> int:
+    """Sample each metric on each cluster in rounds for ``seconds``, and return the round count (at least ``PARTS``)."""
+    rng = random.Random(0)  # noqa: S311 - only shuffles the measurement order
+    began, rounds = time.monotonic(), -_WARM_UP_ROUNDS
+    step(f"measuring the healthy levels alternately for {seconds:.0f} s")
+    while rounds < PARTS or time.monotonic() - began < seconds:
+        for name, same in measures.items():
+            # A cluster's servers do background cleanup after being measured, which slows the next cluster.  Shuffle, or
+            # the same cluster would always pay for it.
+            for series in (one for _ in range(_PASSES[name]) for one in rng.sample(same, len(same))):
+                with blamed_on(f"short turns, {name}, b={series.level['b']}"):
+                    value = series.take_turn()
+                if rounds >= 0:
+                    series.values.append(significant(value))
+        rounds += 1
+    return rounds
+
+
+def _described(name: str, same: Sequence[_Series]) -> Iterator[Figures]:
+    """Yield each cluster's samples of one metric as a JSON object, with their ratio to the first cluster's."""
+    for series in same:
+        share = ratio_of(series.values, same[0].values)
+        shares = {"share": significant(share.value), "spread": [significant(share.low), significant(share.high)]}
+        yield {"measure": name, **series.level, **shares, "values": series.values}
+
+
+@contextlib.contextmanager
+def _client(level: FaultInjector, loops: int, files: int | None) -> Iterator[ClientProcessGroup]:
+    system = level.system
+    with counter.placed(system, level.servers, counter.Load(loops)) as load:
+        task = {
+            "cluster": str(system.cluster.directory),
+            "client": system.clients[-1],  # The mount uses the first client.
+            "counters": counter.counters_of(load, system.cluster.n),
+            "directory": str(system.mountpoint),
+            "files": files,
+        }
+        with client_processes(_MODULE, [task], system.scratch) as client:
+            yield client
+            client.ask({"end": True})
+
+
+def _postmark(client: ClientProcessGroup) -> float:
+    return float(client.ask({"transactions": _TRANSACTIONS})[0])
+
+
+def _latency_ms(client: ClientProcessGroup, loops: int) -> float:
+    ((latencies, _),) = client.ask({"loops": loops, "seconds": _LATENCY_S})
+    return float(median(latencies)) * 1000
+
+
+def _throughput(client: ClientProcessGroup, loops: int) -> float:
+    ((latencies, seconds),) = client.ask({"loops": loops, "seconds": _THROUGHPUT_S})
+    return len(latencies) / float(seconds)
+
+
+def _projections(levels: Sequence[FaultInjector], stack: contextlib.ExitStack) -> Iterator[_Series]:
+    """Yield a series that estimates throughput with one machine per server, for each fault tolerance (b, t).
+
+    Include the measured clusters' settings, and b=1 and b=5, which the Q/U paper compares.  The replicas run in this
+    process, so no cluster is needed.
+    """
+    # Skip single-server clusters.  Replicas in one process warm the caches for each other, so a lone one would seem too
+    # slow.
+    measured = [(one.system.cluster.b, one.system.cluster.quorums.t) for one in levels if one.system.cluster.n > 1]
+    for b, t in dict.fromkeys([*((b, b) for b in COMPARED_LEVELS), *measured]):
+        quorums, directory = threshold(b, t), levels[0].system.scratch / f"projection-{b}-{t}"
+        directory.mkdir()
+        turn = partial(_projected, InProcessClient(directory, b, stack, t), quorums.n, quorums.q)
+        yield _Series({"b": b, "t": t, "n": quorums.n, "cluster": None}, turn)
+
+
+def _projected(core: InProcessClient, n: int, q: int) -> float:
+    call = increment_of(FIRST_COUNTER)
+    replica_us, _ = trio.run(measure, core, lambda _: core.update(call), _INCREMENTS, len)
+    return projected_ops_per_s(n, q, replica_us, round_trips=1) or 0.0

@@ -1,0 +1,299 @@
+"""Change a cluster's members, keys and settings by writing the next version of cluster.toml.
+
+Replacing cluster.toml is the commit point.  New keys are first written to a staging directory, and replace the old keys
+after the commit.  If that step is interrupted, :func:`keys_directory` finds them in the staging directory.  A crash
+therefore leaves either the old or the new configuration.  Running processes keep the old one until they reload the
+file.
+
+A function that cannot make its change raises LocalError, and has then changed nothing.
+"""
+
+import contextlib
+import fcntl
+import os
+import shutil
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from qunfs.base.paths import give_to_owner, sync_directory
+from qunfs.cluster import fork_check, keys
+from qunfs.cluster.cluster_creation import check_address, check_name, common_name
+from qunfs.cluster.file import INDEX_MAX, VERSION_MAX, load, read, text_of
+from qunfs.cluster.history import next_version
+from qunfs.cluster.keys import PRIVATE, new_certificate, new_mac_key
+from qunfs.cluster.lenient_toml import decoded
+from qunfs.cluster.model import (
+    CLIENTS_MAX,
+    CONTENTS_KEY,
+    FILE_NAME,
+    FRESH,
+    Client,
+    Cluster,
+    Server,
+    fingerprint_of,
+    keys_directory,
+    read_key,
+)
+from qunfs.cluster.reload_check import require_same_key
+from qunfs.cluster.replication_setup import any_key, give_key, with_block_ports, with_contents
+from qunfs.cluster.snapshots import DropOrder, ScheduleRule
+from qunfs.cluster.times import time_text
+from qunfs.net.tls import Peer
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
+
+
+def enable_contents(directory: Path | str, key_file: Path | None = None) -> Cluster:
+    """Turn on replicated contents, with the key in ``key_file`` or a new one, and return the cluster.
+
+    A cluster that already replicates contents is returned unchanged.
+    """
+    key = None if key_file is None else read_key(key_file, may_be_pipe=True)
+    with _changing(directory) as cluster:
+        if not cluster.replicates_contents:
+            new = with_contents(cluster, key)
+            return commit(cluster, servers=new.servers, key_fingerprint=new.key_fingerprint)
+        if key is not None and fingerprint_of(key) != cluster.key_fingerprint:
+            raise LocalError(
+                f"{cluster.directory} already has a different contents key; make a cluster with local contents first"
+            )
+        return cluster
+
+
+def raise_protocol(directory: Path | str) -> Cluster:
+    """Raise the protocol number in cluster.toml to this release's newest, if it is lower, and return the cluster."""
+    with _changing(directory) as cluster:
+        return cluster if cluster.protocol == PROTOCOL else commit(cluster, protocol=PROTOCOL)
+
+
+def set_quota(directory: Path | str, name: str, quota_bytes: int | None) -> Cluster:
+    """Set a client's storage quota (None for unlimited), and return the changed cluster."""
+    with _changing(directory) as cluster:
+        if not cluster.replicates_contents:
+            raise LocalError("quotas are for replicated contents; turn those on with: qunfs contents enable")
+        old = cluster.client(name)
+        new = replace(old, quota_bytes=quota_bytes)
+        return commit(cluster, clients=tuple(new if client is old else client for client in cluster.clients))
+
+
+def set_schedule(
+    directory: Path | str, schedule: tuple[ScheduleRule, ...] | None, keep_max_s: float | None = None
+) -> Cluster:
+    """Set the snapshot schedule (None keeps the current one), and return the changed cluster.
+
+    Unless ``keep_max_s`` is given, ``keep_max`` is raised to the longest retention time in the schedule.
+    """
+    with _changing(directory) as cluster:
+        snapshots = cluster.snapshots if schedule is None else replace(cluster.snapshots, schedule=schedule)
+        longest_s = max((rule.keep_s for rule in snapshots.schedule), default=0.0)
+        if keep_max_s is not None and keep_max_s < longest_s:
+            raise LocalError(
+                f"the schedule keeps snapshots for {time_text(longest_s)}: give a --keep-max of at least that"
+            )
+        times = replace(cluster.times, keep_max_s=keep_max_s or max(longest_s, cluster.times.keep_max_s))
+        return commit(cluster, snapshots=snapshots, times=times)
+
+
+def drop_snapshots(directory: Path | str, time_s: int, clocks_ns: tuple[int, ...] = ()) -> Cluster:
+    """Order the block servers to drop the snapshots taken since ``time_s``, and return the changed cluster.
+
+    If the block servers' clock readings ``clocks_ns`` are given, drop the snapshots taken before ``time_s`` instead.
+    """
+    with _changing(directory) as cluster:
+        version = next_version(cluster, cluster, *fork_check.others(cluster).values()).version
+        return commit(cluster, snapshots=cluster.snapshots.with_drop(DropOrder(version, time_s, clocks_ns)))
+
+
+def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:
+    """Add a client with new keys, and return the changed cluster.
+
+    ``allowed`` overrides the default rights, squash, uids and gids.  Raises LocalError, and then nothing has changed.
+    """
+    check_name(name)
+    with _changing(directory) as cluster:
+        if any(client.name == name for client in cluster.clients):
+            raise LocalError(
+                f"client {name} already exists; choose another name, or give it new keys with: qunfs client rotate"
+            )
+        if len(cluster.clients) == CLIENTS_MAX:
+            raise LocalError(f"a cluster has {CLIENTS_MAX} clients at most; remove one first")
+        index = max(one.highest_index for one in (cluster, *fork_check.others(cluster).values())) + 1
+        if index > INDEX_MAX:
+            raise LocalError(f"no index follows {INDEX_MAX}: lower that index, or retired_index, in {FILE_NAME}")
+        with _new_keys(cluster, cluster.directory / "clients" / name) as fresh:
+            certificate_der = new_certificate(fresh, common_name(cluster.identity, Peer("client", index)))
+            if cluster.replicates_contents:
+                give_key(fresh.parent, any_key(cluster))
+            return commit(cluster, clients=(*cluster.clients, Client(index, name, certificate_der, **allowed)))
+
+
+def remove_client(directory: Path | str, name: str) -> Cluster:
+    """Remove a client and delete its keys, but not its file contents.  Return the changed cluster."""
+    with _changing(directory) as cluster:
+        removed, own = cluster.client(name), cluster.client_directory(name)
+        left = tuple(client for client in cluster.clients if client is not removed)
+        if not left:
+            raise LocalError(f"{name} is the only client: add another one first, with: qunfs client add")
+        changed = commit(cluster, clients=left)
+        # The removed client's keys are useless now, so failing to delete them is harmless.
+        with contextlib.suppress(OSError, LocalError):
+            shutil.rmtree(own / FRESH, ignore_errors=True)
+            for file in PRIVATE:
+                (own / file).unlink(missing_ok=True)
+            # Delete the contents key only if another client here has a copy.
+            if changed.replicates_contents and any_key(changed):
+                (own / CONTENTS_KEY).unlink(missing_ok=True)
+            own.rmdir()
+        return changed
+
+
+def rotate_client(directory: Path | str, name: str) -> Cluster:
+    """Give a client new keys, and return the changed cluster."""
+    with _changing(directory) as cluster:
+        old = cluster.client(name)
+        with _new_keys(cluster, cluster.client_directory(name), old.certificate_der) as fresh:
+            new = replace(
+                old, certificate_der=new_certificate(fresh, common_name(cluster.identity, Peer("client", old.index)))
+            )
+            return commit(cluster, clients=tuple(new if client is old else client for client in cluster.clients))
+
+
+def rotate_server(
+    directory: Path | str, server: int, address: tuple[str, int] | None = None, anew: bool = False
+) -> Cluster:
+    """Give a server new keys, and a new address if one is given.  Return the changed cluster.
+
+    With ``anew``, the server also counts as replaced, so its old data is no longer used.
+    """
+    with _changing(directory) as cluster:
+        own = cluster.server_directory(server)
+        old = cluster.servers[server]
+        host, port = address or (old.host, old.port)
+        check_address(host, port)
+        if any((host, port) in other.addresses for other in cluster.servers if other is not old):
+            raise LocalError(f"another server has the address {host}:{port}; give server {server} one of its own")
+        with _new_keys(cluster, own, old.certificate_der) as fresh:
+            certificate_der = new_certificate(fresh, common_name(cluster.identity, Peer("server", server)))
+            block_port = old.block_port if (host, port) == (old.host, old.port) else 0
+            replacement = os.urandom(8) if anew else old.replacement
+            new = Server(server, host, port, certificate_der, new_mac_key(fresh), block_port, replacement)
+            servers = tuple(new if other is old else other for other in cluster.servers)
+            return commit(cluster, servers=with_block_ports(servers) if cluster.replicates_contents else servers)
+
+
+def overrule(directory: Path | str) -> Cluster:
+    """Commit cluster.toml as the successor of all versions that this machine has accepted, even if it is a fork.
+
+    The newest of those versions is kept as ``cluster.toml.overruled``.  Its quorums or genesis (the root directory's
+    initial attributes) may differ, so that a mistaken edit can be undone.  Return the changed cluster.
+    """
+    with locked(directory) as cluster:
+        for old in list(fork_check.others(cluster).values())[:1]:
+            require_same_key(cluster, old)
+            is_behind = cluster.sets()[-1].server_set < old.sets()[-1].server_set or cluster.server_set < old.server_set
+            if is_behind or (cluster.resize is not None and old.resize is None and old.version > cluster.version):
+                raise LocalError("nothing changed: this file is from before a step of a resize, which it would undo")
+            path = cluster.directory / FILE_NAME
+            keys.replace(path.with_name(f"{FILE_NAME}.overruled"), text_of(old), path.stat().st_mode & 0o777)
+        return commit(cluster)
+
+
+def set_data_aside(cluster: Cluster, server: int) -> Path | None:
+    """Move a replaced server's data directory out of the way, and return its new path, or None if it had none."""
+    data = cluster.data_directory(server)
+    aside = data.with_name(f"{data.name}.before-{cluster.version}")
+    try:
+        data.rename(aside)
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise LocalError(f"{data}: {error.strerror}; move it away before server {server} starts") from error
+    return aside
+
+
+@contextlib.contextmanager
+def _changing(directory: Path | str) -> Iterator[Cluster]:
+    """Lock the cluster like :func:`locked`, but refuse an outdated or forked file, or a resize in progress."""
+    with locked(directory) as cluster:
+        if (cluster := fork_check.checked(cluster)).resize is not None:
+            raise LocalError(
+                "nothing changed: a resize is under way; finish it with qunfs resize DIR, or give --cancel"
+            )
+        yield cluster
+
+
+@contextlib.contextmanager
+def locked(directory: Path | str) -> Iterator[Cluster]:
+    """Lock a cluster directory against other changes, and yield its cluster.  Converts OSError to LocalError."""
+    cluster = load(directory)
+    try:
+        opened = os.open(cluster.directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        try:
+            fcntl.flock(opened, fcntl.LOCK_EX)
+            yield load(directory)
+        finally:
+            os.close(opened)
+    except OSError as error:
+        where = error.filename or cluster.directory
+        remedy = "run this as its owner" if isinstance(error, PermissionError) else "free space or repair it"
+        raise LocalError(f"nothing changed: cannot write {where} ({error.strerror}); {remedy}") from error
+
+
+@contextlib.contextmanager
+def _new_keys(cluster: Cluster, own: Path, pinned_der: bytes | None = None) -> Iterator[Path]:
+    """Yield an empty staging directory for new keys, and install them once the ``with`` block has run ``commit``.
+
+    ``own`` is the server's or client's directory, and ``pinned_der`` is its current certificate, if it has one.
+    """
+    made = [directory for directory in (own.parent, own) if not directory.exists()]
+    for directory in made:
+        directory.mkdir(mode=0o755 if directory is own.parent else 0o700)
+        give_to_owner(directory)
+    fresh = own / FRESH
+    if pinned_der is not None and keys_directory(own, pinned_der) == fresh:  # Finish an interrupted key change first.
+        _install_staged_keys(own)
+    try:
+        shutil.rmtree(fresh, ignore_errors=True)
+        fresh.mkdir(mode=0o700)
+        give_to_owner(fresh)
+        yield fresh
+    except BaseException:
+        if load(cluster.directory).version == cluster.version:  # Clean up only if cluster.toml was not replaced.
+            shutil.rmtree(fresh, ignore_errors=True)
+            for directory in reversed(made):
+                with contextlib.suppress(OSError):
+                    directory.rmdir()
+        raise
+    with contextlib.suppress(OSError):  # If this fails, keys_directory() finds the keys in the staging directory.
+        _install_staged_keys(own)
+
+
+def _install_staged_keys(own: Path) -> None:
+    """Install the staged keys.  They are copied, certificate last, so that one directory always has a full set."""
+    fresh = own / FRESH
+    for name in PRIVATE:
+        if (fresh / name).exists():
+            keys.replace(own / name, (fresh / name).read_text("ascii"))
+    sync_directory(own)
+    shutil.rmtree(fresh, ignore_errors=True)
+
+
+def commit(cluster: Cluster, **changes: Any) -> Cluster:
+    """Atomically write the next version of cluster.toml, keep the previous one as ``.old``, and return the cluster."""
+    from qunfs.cluster.toml_editing import (
+        edited,  # Import late, because tomlkit would slow the start of read-only commands.
+    )
+
+    path = cluster.directory / FILE_NAME
+    changed = next_version(replace(cluster, **changes), cluster, *fork_check.others(cluster).values())
+    if changed.version > VERSION_MAX:
+        raise LocalError(f"{path}: no version can follow {VERSION_MAX}; increment it by one when you edit the file")
+    mode, saved = path.stat().st_mode & 0o777, read(path)
+    content = edited(saved, cluster, changed)
+    keys.replace(path.with_name(f"{FILE_NAME}.old"), decoded(saved), mode)
+    keys.replace(path, content, mode)
+    sync_directory(cluster.directory)
+    fork_check.remember(changed)
+    return load(cluster.directory)

@@ -1,0 +1,63 @@
+"""Run an NFS server's locker, its agent for cluster-wide locks, and connect it to the server's file data."""
+
+import contextlib
+import os
+import socket
+from collections.abc import Callable, Collection
+from hashlib import blake2b
+from typing import Final
+
+import trio
+
+from qunfs.locks.fence import Fence
+from qunfs.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
+from qunfs.nfs.service import MetadataService
+from qunfs.nfsd.file_data import FileData
+from qunfs.vfs.content_store import ContentStore
+from qunfs.vfs.lock_coherence import TrioRuntime, running_locker
+
+MakeData = Callable[[MetadataService, ContentStore], FileData]
+
+
+class ServerLocks:
+    """An NFS server's agent for cluster-wide locks (``Locker``), with the service and file data that it fences.
+
+    It implements the locker's ``FileCache`` interface.  Between calls the server keeps only unstable writes, and NFS
+    clients manage their own caches.
+    """
+
+    def __init__(
+        self, service: MetadataService, client: int, store: ContentStore, make_data: MakeData, nursery: trio.Nursery
+    ) -> None:
+        """Create the agent for cluster-wide locks, identified by its contents folder.
+
+        The next server that uses the same folder, even on another machine, is its successor.  A server that uses a copy
+        of the folder is not.
+        """
+        place = blake2b(store.identity + b"%d" % store.folder.stat().st_ino, digest_size=PLACE_BYTES).digest()
+        label = f"{socket.gethostname()}:{os.getpid()} nfs"
+        run, runtime = os.urandom(RUN_BYTES), TrioRuntime(nursery)
+        self.locker: Final = Locker(service.core, runtime, self, client, place, run, label)
+        self.service: Final = service.through(Fence(service.core, self.locker))
+        self.data: Final = make_data(self.service, store)
+
+    async def refresh(self, obj: int) -> None:
+        """Do nothing, because every NFS call queries the replicas anyway."""
+
+    async def settle(self, obj: int, _users: Collection[int], /) -> None:
+        """Commit the file's unstable writes.  Clients do that before they unlock, but not before they reboot."""
+        await self.data.settle(obj)
+
+    async def discard(self, _obj: int, _users: Collection[int], /) -> None:
+        """Drop all unstable writes, since their writers are unknown.  Clients that are not fenced resend theirs."""
+        await self.data.discard()
+
+
+def server_locks(
+    service: MetadataService, client: int, store: ContentStore, make_data: MakeData
+) -> contextlib.AbstractAsyncContextManager[ServerLocks]:
+    """Return a context manager that runs the server's agent for cluster-wide locks.
+
+    The clients' locks stay reserved at the replicas on exit, so that clients can reclaim them after a restart.
+    """
+    return running_locker(lambda tasks: ServerLocks(service, client, store, make_data, tasks), keep=True)

@@ -1,0 +1,89 @@
+"""Make a write-back lease holder flush its queue for a reader (docs/internals/delegations.md, "Readers")."""
+
+from typing import Final
+
+from qunfs.protocol.client.context import ClientContext, Pause, Running
+from qunfs.protocol.client.holder_timeout import WAIT_S, HolderTimeout
+from qunfs.protocol.client.lease_exemptions import DualClockReading, View
+from qunfs.protocol.client.lease_recall import ASK_EVERY_S, Recalls, call_lease
+from qunfs.protocol.client.update import update
+from qunfs.protocol.model.lease import (
+    CHECK,
+    RECALL,
+    STEP,
+    LeaseRow,
+    LeaseState,
+    WriteBackStage,
+    holder_of,
+    serial_of,
+)
+from qunfs.protocol.model.operation import NO_ARGUMENT, Credentials
+from qunfs.protocol.model.packing import pack
+
+
+class LeaseFlushWait:
+    """One query's wait until the replicas have every update acknowledged under a lease before the query began."""
+
+    def __init__(self, context: ClientContext, credentials: Credentials, lease: bytes) -> None:
+        self._context, self._credentials = context, credentials
+        self._lease: Final = lease
+
+    def wait(self) -> Running:
+        """Check the lease, and wait for its holder's flush unless the holder writes through.
+
+        Return whether the lease was already over at the first check.
+        """
+        context, lease, passes = self._context, self._lease, self._context.passes
+        began, holder = context.now(), holder_of(lease)
+        first: LeaseRow = yield from self._call(CHECK, NO_ARGUMENT)
+        if self._is_pending(first, first):
+            if passes.for_flushes.is_left(holder, began):
+                yield from self._ask(first)
+            else:
+                # The time budget for this holder's flushes is spent, so recall the lease.  A correct holder then takes
+                # no lease for a while, and one that hoards leases runs into the limit on recalls.
+                yield from Recalls(context, update, self._credentials).wait_for(lease)
+        if passes.view is View.START:
+            passes.reading.grant_for_good(lease)
+        return first.is_over(lease)
+
+    def _ask(self, first: LeaseRow) -> Running:
+        """Ask the holder to flush, and poll until it has.  After a timeout, recall the lease and stop waiting."""
+        context, serial, row = self._context, serial_of(self._lease), first
+        context.counters["flushes awaited"] += 1
+        if first.stage is WriteBackStage.QUEUING:
+            row = yield from self._call(STEP, pack((serial, first.steps)))
+        asked, late_s, timeout = context.now(), 0.0, HolderTimeout(context, self._lease, row)
+        while self._is_pending(first, row) and not timeout.has_expired(row):
+            late_s = context.now() - asked  # A distant reader's own round trips are not charged to the holder.
+            yield Pause(ASK_EVERY_S)
+            row = yield from self._call(CHECK, NO_ARGUMENT)
+        context.passes.for_flushes.spend(holder_of(self._lease), context.now() - min(late_s, WAIT_S), context.now())
+        # The holder cannot renew a lease once a flush is requested, so there is no need to wait again after the recall.
+        if self._is_pending(first, row):
+            context.counters["recalls"] += 1
+            row = yield from self._call(RECALL, pack(serial))
+            if self._is_pending(first, row):
+                yield from Recalls(context, update, self._credentials).overtake(self._lease, row, timeout.is_silent())
+                context.passes.add(self._lease)
+
+    def _is_pending(self, first: LeaseRow, row: LeaseRow) -> bool:
+        """Return whether updates that the lease holder had queued at the ``first`` check may still be unsent."""
+        return row.steps < first.flushed_at and not self._context.passes.has(self._lease)
+
+    def _call(self, method: str, argument: bytes) -> Running:
+        """Call a method of the lease object and return the lease's state.
+
+        If the holder writes through, record a read pass, which lets later queries skip the wait for a flush.
+        """
+        context, lease = self._context, self._lease
+        sent = DualClockReading(context.now(), context.wall_ns())
+        row: LeaseRow = yield from call_lease(context, update, self._credentials, lease, method, argument)
+        if row.is_over(lease):
+            return row
+        # A recalled lease never returns to write-back, so queries need never wait for it again.
+        if row.stage is WriteBackStage.THROUGH and row.state == LeaseState.RECALLED:
+            context.passes.reading.grant_for_good(lease)
+        elif row.stage is WriteBackStage.THROUGH:
+            context.passes.reading.grant(lease, row.steps, sent)
+        return row

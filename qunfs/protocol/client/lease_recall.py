@@ -1,0 +1,137 @@
+"""Recall another client's lease on an object that an update needs (docs/internals/delegations.md, "Recalls")."""
+
+from collections.abc import Callable
+from typing import Final
+
+from qunfs.protocol.client.context import ClientContext, Leave, Pause, Running
+from qunfs.protocol.client.holder_timeout import WAIT_S as WAIT_S
+from qunfs.protocol.client.holder_timeout import HolderTimeout, may_hide_updates, report_overtaking
+from qunfs.protocol.client.query_attempts import ask_replicas
+from qunfs.protocol.model.errors import WrongType
+from qunfs.protocol.model.lease import (
+    CHECK,
+    LEASE_TYPE,
+    OVERTAKE,
+    RECALL,
+    LeaseRow,
+    LeaseState,
+    WriteBackStage,
+    holder_of,
+    leases_in,
+    object_of,
+    pass_for_all,
+    serial_of,
+    unpack_lease_row,
+)
+from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import HEARTBEATS
+
+ASK_EVERY_S: Final = 0.04
+_ROUNDS_MAX: Final = 4
+"""Maximum number of times that one client's leases may delay one update.
+
+A correct mount stays below this, because it takes no new lease for a while after a recall.
+"""
+
+Update = Callable[[ClientContext, Call], Running]
+
+
+class Recalls:
+    """The lease recalls made on behalf of one update."""
+
+    def __init__(self, context: ClientContext, update: Update, credentials: Credentials) -> None:
+        self._context, self._update, self._credentials = context, update, credentials
+        self._rounds: dict[int, int] = {}
+        self.passes: list[bytes] = []
+        """The leases that the update may now tell the replicas to ignore (its *passes*), newest first."""
+
+    def wait_for(self, named: bytes) -> Running:
+        """Recall the leases that the replicas have named, and add each to ``passes``, so that the update can proceed.
+
+        If a holder has delayed this update too often, do not wait, and add a wildcard that covers all its leases.
+        """
+        leases = sorted(set(leases_in(named)), reverse=True)
+        for holder in {holder_of(lease) for lease in leases}:
+            self._rounds[holder] = self._rounds.get(holder, 0) + 1
+        for lease in leases:
+            if self._has_had_enough(holder_of(lease)):
+                self.passes.insert(0, pass_for_all(lease))
+                if may_hide_updates(self._context, lease):
+                    report_overtaking(self._context, lease, False)
+            else:
+                yield from self._recall(lease)
+                self.passes.insert(0, lease)
+
+    def _has_had_enough(self, holder: int) -> bool:
+        return self._rounds[holder] > _ROUNDS_MAX
+
+    def _recall(self, lease: bytes) -> Running:
+        """Recall a lease, and wait until it is returned or its holder times out."""
+        context, passes = self._context, self._context.passes
+        began, holder = context.now(), holder_of(lease)
+        is_worth_waiting = passes.has_patience(holder, began)
+        timeout: HolderTimeout | None = None
+        while not passes.has(lease):
+            row: LeaseRow = yield from self._ask(lease, timeout is not None)
+            if timeout is None:
+                context.counters["recalls"] += 1
+                timeout = HolderTimeout(context, lease, row)
+            if passes.has(lease):
+                break
+            if not is_worth_waiting:
+                context.counters["leases not waited for"] += 1
+                yield from self.overtake(lease, row, False)
+                return
+            if timeout.has_expired(row):
+                yield from self.overtake(lease, row, timeout.is_silent())
+                break
+            yield Pause(ASK_EVERY_S)
+        passes.add(lease)
+        passes.waited(holder, max(began, context.now() - WAIT_S), context.now())
+
+    def overtake(self, lease: bytes, row: LeaseRow, is_silent: bool) -> Running:
+        """Record that this client continues without the updates that the holder may have queued.
+
+        It sets a flag in the lease object, which informs the holder, and logs a warning.
+        """
+        context = self._context
+        if row.stage is WriteBackStage.THROUGH or not may_hide_updates(context, lease, row.heartbeats):
+            return
+        if context.limits.protocol >= HEARTBEATS:
+            yield from self._call(lease, OVERTAKE)
+        if not context.passes.has(lease):
+            report_overtaking(context, lease, is_silent)
+
+    def _ask(self, lease: bytes, is_recalled: bool) -> Running:
+        """Recall the lease, or only query it if it is already recalled, and return the lease object's row.
+
+        Polling with the recall, which is an update, would contend with the holder's heartbeats.
+        """
+        return self._call(lease, CHECK if is_recalled else RECALL)
+
+    def _call(self, lease: bytes, method: str) -> Running:
+        return call_lease(self._context, self._update, self._credentials, lease, method, pack(serial_of(lease)))
+
+
+def call_lease(
+    context: ClientContext, update: Update, credentials: Credentials, lease: bytes, method: str, argument: bytes
+) -> Running:
+    """Call a method of another client's lease object, and return its row.  CHECK ignores the argument."""
+    obj = object_of(lease)
+    objects = ((obj, LEASE_TYPE),)
+    try:
+        if method == CHECK:
+            context.counters["queries"] += 1
+            items = yield from ask_replicas(context, [Call(CHECK, objects, NO_ARGUMENT, credentials)])
+            answer = items[0].answer().value
+        else:
+            version = HEARTBEATS if method == OVERTAKE else 1
+            answer = yield from update(context, Call(method, objects, argument, credentials, obj, version=version))
+    except WrongType:  # The id is not a lease object, so no lease was ever opened there.
+        answer = pack((0, LeaseState.RETURNED))
+    yield Leave(obj)
+    row = unpack_lease_row(answer)
+    if row.is_over(lease):
+        context.passes.add_returned(lease)
+    return row

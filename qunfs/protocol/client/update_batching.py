@@ -1,0 +1,123 @@
+"""Batch several calls into one update (docs/internals/protocol.md, "Groups")."""
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import msgpack
+
+from qunfs.protocol.client.context import ClientContext, Running, ids_and_types
+from qunfs.protocol.client.update import refusal_of, update
+from qunfs.protocol.model.errors import NoRoom, QunfsError
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import GROUP, MEMBERS_MAX, NO_SESSION, Call, Code, Operation, Registry, time_within
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import FIRST, protocol_of, version_in
+
+_OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max - 1
+"""Maximum number of objects in a group of updates.
+
+One slot is left for the object that holds the duplicate-request cache of a write-back batch (a CHAIN).
+"""
+_FRAMING_BYTES: Final = 3
+"""Bytes of msgpack framing before each member, and before the list of members."""
+BYTES_MAX: Final = DEFAULT_LIMITS.argument_bytes_max - _FRAMING_BYTES * (MEMBERS_MAX + 1)
+_LAST_ANSWERING: Final = int(Code.FAILED)
+
+
+def as_member(call: Call, wall_ns: int, lease: bytes = b"", protocol: int = FIRST) -> Operation:
+    """Convert a call to an operation that can be a member of a group.
+
+    A member has no session or sequence number, because the group has them.  ``lease`` overrides the call's own lease.
+    """
+    ids, types = ids_and_types(call)
+    time, lease = time_within(call.time, wall_ns), lease or call.lease
+    called = (call.method, version_in(protocol, call.version), call.argument, call.credentials)
+    return Operation(ids, types, *called, time, call.home, lease=lease, nonce=call.nonce)
+
+
+class Group:
+    """A batch of operations that is being assembled into one update."""
+
+    def __init__(self) -> None:
+        self.members: Final[list[Operation]] = []
+        self.types: Final[dict[int, str]] = {}
+        self.fresh: Final[set[int]] = set()
+        self.conditions: Final[list[Callable[[], bool]]] = []
+        """The ``Call.only_if`` conditions of the members."""
+        self._bytes = 0
+
+    def add(self, member: Operation, fresh: frozenset[int]) -> bool:
+        """Add a member if it fits the group's limits, and return whether it was added."""
+        new = [obj for obj in member.objects if obj not in self.types]
+        size = self._bytes + len(member.wire)
+        if len(self.members) >= MEMBERS_MAX or len(self.types) + len(new) > _OBJECTS_MAX or size > BYTES_MAX:
+            return False
+        for obj in new:
+            self.types[obj] = member.types[member.objects.index(obj)]
+            if obj in fresh:
+                self.fresh.add(obj)
+        self.members.append(member)
+        self._bytes = size
+        return True
+
+    def call(self, method: str, session: bytes = NO_SESSION, sequence: int = 0) -> Call:
+        """Return the group as one call.  ``method`` is GROUP, or CHAIN to stop at the first member that fails.
+
+        The call uses the first member's duplicate-request cache (``home``) and the latest protocol of any member.
+        """
+        first = self.members[0]
+        return Call(
+            method,
+            tuple(self.types.items()),
+            pack([member.wire for member in self.members]),
+            first.credentials,
+            first.home,
+            frozenset(self.fresh),
+            version=version_in(max([protocol_of(member.version) for member in self.members])),
+            members=tuple(self.members),
+            session=session,
+            sequence=sequence,
+            since=first.client_time or 1,
+            only_if=self._all_hold if self.conditions else None,
+        )
+
+    def _all_hold(self) -> bool:
+        return False not in [only_if() for only_if in self.conditions]
+
+
+def update_together(context: ClientContext, group: Group) -> Running:
+    """Run a group as one update, and return each member's answer or error.
+
+    The client runs its operations on each object in FIFO order, and the caller must already be first in line for all
+    the group's objects.
+    """
+    context.counters["groups"] += 1
+    context.counters["grouped updates"] += len(group.members)
+    try:
+        answer = yield from update(context, group.call(GROUP), queued=True)
+        return _results(answer)
+    except NoRoom as error:
+        no_room = error
+    rest = _needing_no_room(context.registry, group.members)
+    rest.conditions.extend(group.conditions)
+    results: list[bytes | QunfsError] = []
+    if rest.members:
+        answer = yield from update(context, rest.call(GROUP), queued=True)
+        results = _results(answer)
+    return [no_room if context.registry.grows(member) else results.pop(0) for member in group.members]
+
+
+def _needing_no_room(registry: Registry, members: Sequence[Operation]) -> Group:
+    """Return a group of only those members that need no free space.
+
+    Full disks must not block a removal just because it was batched with a creation.
+    """
+    rest = Group()
+    for member in members:
+        if not registry.grows(member):
+            rest.add(member, frozenset())
+    return rest
+
+
+def _results(answer: bytes) -> list[bytes | QunfsError]:
+    return [value if code <= _LAST_ANSWERING else refusal_of(Code(code)) for code, value in msgpack.unpackb(answer)]

@@ -1,0 +1,54 @@
+"""Numbering of a server's incarnations ("lives") and of the starts within each (see :mod:`incarnation_tracking`)."""
+
+from typing import Final, NamedTuple
+
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+
+
+class Life(NamedTuple):
+    """A server's incarnation number and its latest start number in that incarnation.  The first incarnation is 0.
+
+    The start number rises at startup and periodically while serving, so that peers can detect an old copy of the disk.
+    Its upper half is the count.  Its lower half is a tag that distinguishes two copies of the disk with the same count.
+    """
+
+    number: int
+    start: int
+
+
+UNKNOWN: Final = Life(0, 0)
+LIFE_STEP: Final = 10_000_000
+"""Granularity of incarnation numbers, which are times in microseconds.
+
+Each new incarnation makes all clients resend their requests.  This step limits a Byzantine server to one incarnation
+every ten seconds, after an initial burst of the numbers that are not too far ahead of the clock.
+"""
+MARK_BITS: Final = 32
+_MARK: Final = (1 << MARK_BITS) - 1
+"""Mask for the lower half of a start number, the tag that distinguishes starts with the same count."""
+
+
+def life_after(latest: int, wall_ns: int) -> int:
+    """Return the number for a new incarnation, later than both ``latest`` and the wall clock."""
+    return (max(wall_ns // 1000, latest) // LIFE_STEP + 1) * LIFE_STEP
+
+
+def is_of_now(number: int, wall_ns: int, clocks: int = 1) -> bool:
+    """Return whether this incarnation number is close to the current time, given the skew of ``clocks`` clocks."""
+    off = abs(wall_ns // 1000 - number)
+    return number % LIFE_STEP == 0 and off <= clocks * (DEFAULT_LIMITS.client_time_window_ns // 1000 + LIFE_STEP)
+
+
+def start_after(start: int, now: float) -> int:
+    """Return the next start number.  Its tag comes from the clock, to differ from that of any copy of the disk."""
+    return (count_of(start) + 1) << MARK_BITS | int(now * 1e6) & _MARK | 1
+
+
+def count_of(start: int) -> int:
+    """Return the count of starts that a start number encodes."""
+    return start >> MARK_BITS
+
+
+def is_told_apart(start: int) -> bool:
+    """Return whether a start number has the tag that tells copies of a disk apart, and not just the count."""
+    return start & _MARK != 0

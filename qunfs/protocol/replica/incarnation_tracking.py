@@ -1,0 +1,256 @@
+"""Track each server's incarnation ("life").  A server begins a new incarnation when it loses its data.
+
+Its replies from earlier incarnations then no longer count.  The MAC of a history covers all incarnation numbers that
+its issuer has confirmed (:mod:`authenticator`).  So a history that a server has since forgotten cannot be combined with
+histories issued after the loss became known.
+
+Either all correct servers confirm an incarnation or none does.  Otherwise a Byzantine server could announce one to a
+single peer, and clients, which need b+1 reports to believe it, would stop listening to that peer.  So incarnations
+spread in two steps, as in Bracha's reliable broadcast:
+
+1. A server has *heard* of an incarnation once its owner or b+1 servers report it.  It then tells its peers.
+2. A server *confirms* ("notes") the incarnation once a repairable set, not counting the owner, has heard of it.
+"""
+
+import operator
+import struct
+from collections.abc import Sequence
+from typing import Final
+
+from qunfs.protocol.model.authenticator import Authenticator
+from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.messages import LivesReply
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of
+from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, UNKNOWN, Life, count_of, is_of_now
+from qunfs.protocol.store.interface import StoreView
+
+_LIFE: Final = struct.Struct(">QQ")
+WANTS_REPLY: Final = 1
+"""Message number of a LivesReply that asks the receiver to send back the incarnations it has heard of."""
+_YOUNGER: Final = b"lives are younger"
+_RESEND_S: Final = 1.0
+
+
+class Lives:
+    """One server's knowledge of every server's incarnation.  The replica drains ``outgoing`` after every call."""
+
+    def __init__(self, server: int, quorums: QuorumSystem, store: StoreView, authenticator: Authenticator) -> None:
+        self._server, self._quorums, self._store, self._authenticator = server, quorums, store, authenticator
+        self.are_younger: bool = store.note(_YOUNGER) != b""
+        """True if some of the cluster's data predates the tracking of incarnations."""
+        self.are_new = False
+        """True if an incarnation has been confirmed that the MACs do not cover yet."""
+        self.renewed: list[int] = []
+        """Servers with a newly confirmed incarnation.  The replica empties this list."""
+        self._known = [_read(store, _name(other)) for other in range(quorums.n)]
+        self._heard = [_read(store, _heard(other)) for other in range(quorums.n)]
+        """Each server's latest incarnation as reported by itself or by b+1 peers.  Never older than ``_known``."""
+        self._told: dict[int, tuple[int, ...]] = {}
+        """Map from peer to the incarnation numbers that it reports having heard of."""
+        self.are_untold = any(life.number for life in self._heard)
+        """True while some peer may not have heard of all incarnations."""
+        self._resend_at = 0.0
+        self._skewed_heard_at: dict[int, float] = {}
+        """Map from server to the last time an incarnation number far from the current time was allowed for it.
+
+        Such a number means that the peers have known the incarnation for long, or that a clock was wrong.
+        """
+        self._wall_ns = 0
+        self.outgoing: list[tuple[int, bytes]] = []
+        authenticator.begin_lives(self.numbers())
+
+    def note_younger(self) -> None:
+        """Record that some data predates incarnation tracking.
+
+        In that case, even a server that its peers have never heard of may have lost data.
+        """
+        self.are_younger = True
+        self._store.set_note(_YOUNGER, b"1")
+
+    def note(self, server: int, life: Life) -> None:
+        """Confirm an incarnation that enough servers have heard of, or record a later start in it."""
+        if life > self._known[server]:
+            self._go_by(server, life)
+
+    def _go_by(self, server: int, life: Life) -> None:
+        """Persist a server's confirmed incarnation and start number, and broadcast the incarnation if it is new."""
+        before = self._known[server]
+        self._known[server] = life
+        self._store.set_note(_name(server), _LIFE.pack(*life), can_wait=_can_wait(before, life))
+        if life.number > before.number:
+            self.are_new = True
+            self.forget(server)
+            self.renewed.append(server)
+            if self._hear(server, life):
+                self._broadcast()
+
+    def hear(self, server: int, life: Life) -> None:
+        """Handle an incarnation and start reported by the server itself or by b+1 servers."""
+        known = self._known[server]
+        if life.number == known.number and count_of(life.start) == count_of(known.start) and life != known:
+            # Same start count but a different tag: the server is now on another copy of its disk.
+            self._go_by(server, life)
+        elif life.number <= known.number:
+            self.note(server, life)
+        elif self._hear(server, life):
+            self._broadcast()
+            self._settle(server)
+
+    def _hear(self, server: int, life: Life) -> bool:
+        """Record a reported incarnation and start, and return whether the incarnation is new to this server."""
+        before = self._heard[server]
+        if life > before:
+            self._heard[server] = life
+            self._store.set_note(_heard(server), _LIFE.pack(*life), can_wait=life.number == before.number)
+        return life.number > before.number
+
+    def hear_from(self, server: int, life: Life, now: float, wall_ns: int) -> None:
+        """Handle a peer's report of its own incarnation.  Ignore a number that no correct server would report yet."""
+        self._wall_ns = wall_ns
+        if life.number > self._heard[server].number and not is_of_now(life.number, wall_ns):
+            is_next = 0 < life.number - self._known[server].number <= LIFE_STEP and life.number % LIFE_STEP == 0
+            if not is_next or not self._may_hear(server, life.number, now):
+                return
+        self.hear(server, life)
+
+    def _may_hear(self, server: int, number: int, now: float) -> bool:
+        """Return whether to allow an incarnation number.
+
+        A number close to the current time is always allowed, and any other once every ten seconds per server.
+        """
+        if is_of_now(number, self._wall_ns):
+            return True
+        if now < self._skewed_heard_at.get(server, -LIFE_STEP) + LIFE_STEP * 1e-6:
+            return False
+        self._skewed_heard_at[server] = now
+        return True
+
+    def _may_hear_of(self, server: int, number: int, now: float) -> bool:
+        """Like :meth:`_may_hear`, but for a number relayed by a correct server, so allow for its clock skew too."""
+        if not is_of_now(number, self._wall_ns, clocks=2):
+            return self._may_hear(server, number, now)
+        if not is_of_now(number, self._wall_ns):
+            self._skewed_heard_at[server] = now
+        return True
+
+    # ---- broadcast
+
+    def tick(self, now: float) -> None:
+        """Resend the incarnation numbers, once a second, to the peers that may not have heard of them."""
+        if now >= self._resend_at:
+            self._resend_at = now + _RESEND_S
+            unaware = self._unaware()
+            self.are_untold = unaware != []
+            self._tell(unaware)
+
+    def told(self, teller: int, wants_reply: bool, numbers: tuple[int, ...], now: float, wall_ns: int) -> None:
+        """Handle a peer's report of the incarnations that it has heard of.
+
+        Raises MalformedMessage unless the report has one number per server.
+        """
+        if len(numbers) != self._quorums.n:
+            raise MalformedMessage("wrong number of incarnations")
+        self._told[teller], self._wall_ns = numbers, wall_ns
+        if wants_reply:
+            self._tell([teller], wants_reply=False)
+        for server, number in enumerate(numbers):
+            if number > self._heard[server].number:
+                for latest in sorted({told[server] for told in self._told.values()}, reverse=True):
+                    if latest <= self._heard[server].number:
+                        break
+                    is_credible = self._quorums.exceeds_malevolent(self._who_heard(server, latest))
+                    if is_credible and self._may_hear_of(server, latest, now):
+                        self.hear(server, Life(latest, 0))
+            if number > self._known[server].number:
+                self._settle(server)
+        self.are_untold = self._unaware() != []
+
+    def _reported_lives(self, server: int) -> list[int]:
+        """Return the incarnation numbers of a server that peers have reported and that are eligible for confirmation.
+
+        Once some servers have heard of a high number, a Byzantine peer could get every lower number confirmed, one at a
+        time.  So a number is eligible only if it is close to the current time, which few are, or if b+1 peers report
+        exactly that number.
+        """
+        reporters: dict[int, int] = {}
+        for teller, told in self._told.items():
+            reporters[told[server]] = reporters.get(told[server], 0) | 1 << teller
+        exceeds = self._quorums.exceeds_malevolent
+        return [number for number, mask in reporters.items() if is_of_now(number, self._wall_ns) or exceeds(mask)]
+
+    def forget(self, server: int) -> None:
+        """Discard a peer's reports, because a new process, possibly run by someone else, has taken its place."""
+        self._told.pop(server, None)
+        self.are_untold = True
+
+    def _broadcast(self) -> None:
+        self.are_untold = True
+        self._tell([other for other in range(self._quorums.n) if other != self._server])
+
+    def _tell(self, servers: Sequence[int], wants_reply: bool = True) -> None:
+        payload = LivesReply(_numbers(self._heard)).pack(WANTS_REPLY if wants_reply else 0)
+        self.outgoing += [(server, payload) for server in servers]
+
+    def _unaware(self) -> list[int]:
+        """Return the peers that have not yet reported hearing of every incarnation that this server has heard of."""
+        heard, nothing = _numbers(self._heard), (0,) * self._quorums.n
+        others = [other for other in range(self._quorums.n) if other != self._server]
+        return [other for other in others if any(map(operator.lt, self._told.get(other, nothing), heard))]
+
+    def _who_heard(self, server: int, number: int) -> int:
+        """Return the bit mask of the servers that have heard of this incarnation of ``server``, or of a later one."""
+        others = [other for other, told in self._told.items() if told[server] >= number]
+        return mask_of([self._server, *others] if self._heard[server].number >= number else others)
+
+    def _settle(self, server: int) -> None:
+        """Confirm the latest incarnation of a server that a repairable set of other servers has heard of.
+
+        That set includes b+1 correct servers, so all the others will hear of the incarnation and confirm it too.  The
+        owner does not count, because it forgets the incarnation if it gets its old disk back.
+        """
+        heard = self._heard[server]
+        for number in sorted({heard.number, *self._reported_lives(server)}, reverse=True):
+            if number <= self._known[server].number:
+                return
+            if self._quorums.contains_repairable(self._who_heard(server, number) & ~(1 << server)):
+                # Drop a peer's start number, which may come from its previous incarnation.  The peer will announce its
+                # own again.
+                self.note(server, heard if server == self._server and heard.number == number else Life(number, 0))
+                return
+
+    # ---- confirmed incarnations
+
+    def go_by_all(self) -> None:
+        """Switch to issuing and verifying MACs with the currently confirmed incarnation numbers."""
+        self.are_new = False
+        self._authenticator.begin_lives(self.numbers())
+
+    def all(self) -> tuple[tuple[int, int], ...]:
+        """Return the confirmed (incarnation number, start number) of every server."""
+        return tuple([(life.number, life.start) for life in self._known])
+
+    def numbers(self) -> tuple[int, ...]:
+        """Return the confirmed incarnation number of every server."""
+        return _numbers(self._known)
+
+
+def _can_wait(before: Life, life: Life) -> bool:
+    """Return whether persisting this change may be deferred: not for a server's first start or a new incarnation."""
+    return life.number <= before.number and before != UNKNOWN
+
+
+def _numbers(lives: Sequence[Life]) -> tuple[int, ...]:
+    return tuple([life.number for life in lives])
+
+
+def _read(store: StoreView, name: bytes) -> Life:
+    noted = store.note(name)
+    return Life(*_LIFE.unpack(noted)) if len(noted) == _LIFE.size else UNKNOWN
+
+
+def _name(server: int) -> bytes:
+    return b"life %d" % server
+
+
+def _heard(server: int) -> bytes:
+    return b"heard of life %d" % server

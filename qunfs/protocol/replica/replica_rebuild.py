@@ -1,0 +1,501 @@
+"""Rebuild ("learning"): a server that has lost its data fetches it from its peers, object by object.
+
+Until an object is rebuilt, the server acts as if it were down for that object.  An object is *unsettled* while it has
+been listed but its history could not be applied yet.  :mod:`rebuild_rule` decides which history to apply.  For the
+safety argument, see docs/internals/protocol.md, "Rebuilding".
+
+Nothing here blocks.  Replies and timer ticks drive the work.
+"""
+
+from collections import deque
+from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from itertools import islice
+from typing import Final
+
+from qunfs.protocol.model.errors import ObjectBuried, ObjectDamaged
+from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import TOMBSTONE, Recall, RecallReply
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
+from qunfs.protocol.replica.acceptance import accept, based_on_head, history_of_sibling, prove_elsewhere
+from qunfs.protocol.replica.peer_requests import ASK_AGAIN_S, Inquiry
+from qunfs.protocol.replica.reaping_rule import RemovalReports, is_closed
+from qunfs.protocol.replica.rebuild_rule import (
+    Found,
+    found_closed,
+    found_in,
+    history_in,
+    least_time,
+    newest_established,
+    versions_of,
+)
+from qunfs.protocol.store.interface import StoreView
+
+PAGE: Final = 256
+"""Maximum number of object histories in one request."""
+AT_ONCE: Final = 64
+"""Limit on the number of object versions that are fetched concurrently."""
+_WANTED_MAX: Final = PAGE
+"""Maximum number of objects queued for priority rebuild because clients requested them."""
+_END: Final = (1 << 64) - 1
+WHOLE: Final = -1
+"""Value of ``learnt_to`` that means there is nothing left to rebuild."""
+_AFTER_UNSETTLED_S: Final = 0.5
+_TIMEOUT_S_MAX: Final = 8.0
+_ESTABLISHED_KEPT: Final = 65_536
+"""Maximum size of ``Learning._established_at``.  Losing an entry only means that objects are requested twice."""
+_TOGETHER_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
+
+_UNSETTLED_REPORTED_MAX: Final = 65_536
+"""Maximum number of objects still awaiting a retry with which a rebuilding server serves its peers' rebuilds."""
+
+Group = dict[int, Found]
+"""Map from object to the history chosen for it, for objects that must be rebuilt together."""
+
+
+def answer_recall(
+    store: StoreView, question: Recall, lacking: Collection[int] | None, before_ns: int = 0
+) -> RecallReply:
+    """Answer a request for object histories, and list which of the objects are closed (removed before ``before_ns``).
+
+    Objects in ``lacking``, which this server has yet to rebuild itself, get empty bytes.  If ``lacking`` is None, the
+    server does not yet know which objects it lacks, and the reply carries no histories.
+    """
+    if lacking is None:
+        return RecallReply(False)
+    if question.objects:
+        ids = sorted(set(question.objects))
+        named = tuple([(obj, b"" if obj in lacking else _wire_of(store, obj)) for obj in ids])
+        return RecallReply(True, named, False, _closed(store, named, before_ns))
+    listed, more = store.histories(question.after, question.most)
+    if lacking:
+        end = listed[-1][0] if more else _END
+        listed = sorted({**dict(listed), **{obj: b"" for obj in lacking if question.after < obj <= end}}.items())
+    # List the removed objects first, so that live objects need not be loaded.
+    final = dict(store.ended(question.after, question.most)[0])
+    return RecallReply(True, tuple(listed), more, _closed(store, [one for one in listed if one[0] in final], before_ns))
+
+
+def _closed(store: StoreView, listed: Iterable[tuple[int, bytes]], before_ns: int) -> tuple[int, ...]:
+    return tuple([obj for obj, wire in listed if wire not in (b"", TOMBSTONE) and is_closed(store, obj, before_ns)])
+
+
+def _wire_of(store: StoreView, obj: int) -> bytes:
+    try:
+        return store.history(obj).wire
+    except ObjectBuried:
+        return TOMBSTONE
+    except ObjectDamaged:
+        return b""
+
+
+class Learning:
+    """The state of one server's rebuild.  The caller drains ``outgoing``.
+
+    ``fetch(obj, version, hosts, now)`` starts fetching a version, or returns False if too many fetches are running.
+    The caller calls :meth:`fetched` when the fetch ends.
+    """
+
+    def __init__(
+        self,
+        quorums: QuorumSystem,
+        store: StoreView,
+        fetch: Callable[[int, LogicalTimestamp, int, float], bool],
+        learnt_to: int,
+        unsettled: Iterable[int],
+        learnt: int,
+    ) -> None:
+        self._quorums, self._store, self._fetch = quorums, store, fetch
+        self.learnt_to = learnt_to
+        """Object id up to which the rebuild's scan over the peers' objects has examined every object."""
+        self.unsettled: dict[int, LogicalTimestamp] = dict.fromkeys(unsettled, ZERO.lt)
+        """Map from each object that could not be rebuilt yet to the minimum timestamp that its history must reach."""
+        self.learnt = learnt
+        self._noted = self._worth_noting()
+        """The progress counters as they were last persisted."""
+        self._pages = 0
+        """Number of pages processed since the progress was last persisted."""
+        self._hosts = 0
+        self._inquiry = Inquiry()
+        self._recalls: dict[int, RecallReply] = {}
+        self._quorum_since = -1.0
+        """Time at which a quorum had replied to the current request, or -1."""
+        self._timeout_s = ASK_AGAIN_S
+        """Time to wait for the remaining peers if the quorum's replies are not sufficient."""
+        self._ids: tuple[int, ...] = ()
+        """Objects that the current request names explicitly.  If empty, it asks for the next page of the scan."""
+        self._wanted: dict[int, None] = {}
+        self._is_for_clients = False
+        """True if the current request gives priority to objects that clients asked for.  It alternates."""
+        self._together: dict[int, tuple[int, ...]] = {}
+        """Map from an object to the objects that must be rebuilt together with it."""
+        self._established_at: dict[int, LogicalTimestamp] = {}
+        """Map from object to the start time of its newest version known to be established before this request."""
+        self._at_once: dict[int, None] = {}
+        """Objects in ``_together`` that have not yet been requested along with the objects listed there."""
+        self._plans: deque[Group] = deque()
+        self._fetching: dict[tuple[int, LogicalTimestamp], Group] = {}
+        self._end = 0
+        """Last object id of the page being processed, or 0 if there is none."""
+        self._retry_at = 0.0
+        self.outgoing: list[tuple[int, bytes]] = []
+
+    def knows(self, obj: int) -> bool:
+        """Return whether an object needs no rebuilding (any more).  A damaged object counts as needing none."""
+        if self.learnt_to == WHOLE or (obj <= self.learnt_to and obj not in self.unsettled):
+            return True
+        try:
+            return self._store.history(obj).latest != ZERO
+        except ObjectDamaged:
+            return True
+
+    def _is_damaged(self, obj: int) -> bool:
+        """Return whether the stored object is damaged, so that this server cannot serve it even after a rebuild."""
+        try:
+            self._store.history(obj)
+        except ObjectDamaged:
+            return True
+        return False
+
+    def want(self, obj: int) -> None:
+        """Rebuild an object ahead of the others, because a request needs it."""
+        if len(self._wanted) < _WANTED_MAX:
+            self._wanted[obj] = None
+
+    def lacking(self, among: tuple[int, ...] = ()) -> Collection[int] | None:
+        """Return the objects in ``among`` (default: all) that are not rebuilt yet.
+
+        Return None if the scan over the peers' objects is incomplete, or too many objects await a retry.
+        """
+        if self.learnt_to < _END or len(self.unsettled) > _UNSETTLED_REPORTED_MAX:
+            return None
+        objects: Iterable[int] = among if among else self.unsettled
+        return {obj for obj in objects if not self.knows(obj)}
+
+    def _worth_noting(self) -> tuple[int, int, int]:
+        return self.learnt_to, self.learnt, len(self.unsettled)
+
+    def is_worth_noting(self) -> bool:
+        """Return whether the rebuild's progress should be persisted now.
+
+        The more objects await a retry, the less often it is.  Restarting from older progress only means that some
+        objects are requested twice.
+        """
+        if self._worth_noting() == self._noted:
+            return False
+        return self.learnt_to == WHOLE or self._pages * PAGE >= len(self.unsettled)
+
+    def noted(self) -> None:
+        """Record that the progress has just been persisted."""
+        self._noted, self._pages = self._worth_noting(), 0
+
+    def progress(self) -> dict[str, str | int | float]:
+        """Return the progress counters for the status report."""
+        return {
+            "objects_learnt": self.learnt,
+            "objects_unsettled": len(self.unsettled),
+            # Ids are random, so the position in the id space estimates the progress.
+            "learnt_part": min(1.0, self.learnt_to / _END),
+        }
+
+    def some_unsettled(self) -> tuple[int, ...]:
+        """Return up to one page of the objects that could not be rebuilt yet."""
+        return tuple(islice(self.unsettled, PAGE))
+
+    # ---- querying peers
+
+    def go_on(self, hosts: int, now: float) -> None:
+        """Advance the rebuild: request histories from ``hosts``, and fetch the versions that they refer to.
+
+        ``hosts`` must contain only servers that have confirmed this server's new incarnation.  Records that they accept
+        from then on cannot form a quorum with replies from its previous incarnation.
+        """
+        self._hosts = hosts
+        while self.learnt_to != WHOLE:
+            while self._plans and len(self._fetching) < AT_ONCE:
+                if not self._begin_fetching(self._plans[0], now):
+                    return
+                self._plans.popleft()
+            if self._plans or self._fetching:
+                return
+            if self._end:
+                self._page_done()
+                self._pages += 1
+                continue
+            if not self._quorums.contains_quorum(hosts):
+                return
+            if not self._inquiry.has_begun:
+                self._choose(now)
+            if not self._ids and self.learnt_to >= _END:
+                return
+            lacking = [server for server in servers_of(hosts) if server not in self._recalls]
+            self.outgoing += self._inquiry.ask(Recall(max(0, self.learnt_to), PAGE, self._ids), lacking, now)
+            if not self._quorums.contains_quorum(mask_of(list(self._recalls))) or self._awaits_more(now):
+                return
+            self._take_page()
+
+    def told(self, server: int, number: int, reply: RecallReply) -> None:
+        """Record a peer's reply with object histories, if it answers the current request."""
+        is_as_asked = self._ids or not reply.histories or reply.histories[0][0] > self.learnt_to
+        if self._inquiry.expects(server, number) and reply.known and is_as_asked:
+            self._recalls[server] = reply
+
+    def forget(self, server: int) -> None:
+        """Discard a peer's reply, because the peer has begun a new incarnation."""
+        self._recalls.pop(server, None)
+        self._inquiry.forget(server)
+
+    def _choose(self, now: float) -> None:
+        """Choose the objects whose histories the rebuild requests next.
+
+        Every other request is for objects that clients need.  Otherwise it is for objects that could not be rebuilt
+        earlier and are due for a retry or, failing that, for the next page of the scan over all objects.
+        """
+        self._is_for_clients = not self._is_for_clients  # Alternate, or client requests could starve the scan.
+        wanted: list[int] = []
+        if self._is_for_clients:
+            wanted = [obj for obj in self._wanted if not self.knows(obj)]
+            self._wanted.clear()
+        self._ids = self._with_siblings(wanted)
+        if not wanted and self._at_once:
+            self._ids = self._with_siblings(list(self._at_once))
+            for obj in self._ids:
+                self._at_once.pop(obj, None)
+        elif not wanted and self.unsettled and now >= self._retry_at:
+            self._retry_at = now + _AFTER_UNSETTLED_S
+            self._ids = self._with_siblings(self.unsettled)
+            for obj in self._ids:  # Move these objects to the back of the queue.
+                if obj in self.unsettled:
+                    self.unsettled[obj] = self.unsettled.pop(obj)
+
+    def _awaits_more(self, now: float) -> bool:
+        """Return whether to wait for more replies, because those so far leave an object undecided or cover too few."""
+        if self._quorum_since < 0:
+            self._quorum_since = now
+        if len(self._recalls) == self._hosts.bit_count():
+            self._timeout_s = ASK_AGAIN_S
+            return False
+        if now - self._quorum_since >= self._timeout_s:
+            self._wait_longer_next_time()
+            return False
+        without: dict[int, int] = {}
+        witnesses = RemovalReports(self._quorums, self._recalls)
+        for server, reply in self._recalls.items():
+            for obj, wire in reply.histories:
+                if wire in (b"", TOMBSTONE) and not witnesses.show_burial(obj):
+                    without[obj] = without.get(obj, 0) | 1 << server
+        replied = mask_of(list(self._recalls))
+        if any(not self._quorums.contains_quorum(replied & ~servers) for servers in without.values()):
+            return True
+        return not self._ids and self._covers_too_few()
+
+    def _wait_longer_next_time(self) -> None:
+        """Double the timeout, because the servers that missed it may be slow but correct."""
+        self._timeout_s = min(_TIMEOUT_S_MAX, 2 * self._timeout_s)
+
+    def _reach(self) -> dict[int, int]:
+        """Return a map from server to the object id up to which its reply is complete."""
+        return {s: reply.histories[-1][0] if reply.more else _END for s, reply in self._recalls.items()}
+
+    def _listed_by_quorum(self, reach: Mapping[int, int]) -> int:
+        """Return the highest object id up to which the replies of a quorum are complete."""
+        return next(
+            end
+            for end in sorted(reach.values(), reverse=True)
+            if self._quorums.contains_quorum(mask_of([s for s, far in reach.items() if far >= end]))
+        )
+
+    def _covers_too_few(self) -> bool:
+        """Return whether, in b+1 replies, less than half of the objects lie in the range that a quorum has covered."""
+        end = self._listed_by_quorum(self._reach())
+        ahead = []
+        for server, reply in self._recalls.items():
+            if 2 * sum([obj <= end for obj, _ in reply.histories]) < len(reply.histories):
+                ahead.append(server)
+        return self._quorums.exceeds_malevolent(mask_of(ahead))
+
+    def _with_siblings(self, objects: Iterable[int]) -> tuple[int, ...]:
+        """Return as many of ``objects`` as fit in one request, each with the objects that must be rebuilt with it."""
+        ids: dict[int, None] = {}
+        for obj in objects:
+            ids.update(dict.fromkeys(self._together.get(obj, (obj,))))
+            if len(ids) > PAGE - _TOGETHER_MAX:
+                break
+        return tuple(ids)
+
+    # ---- applying the peers' histories
+
+    def _take_page(self) -> None:
+        """Process a quorum's replies: store tombstones, and choose and queue a history for each other object."""
+        shown = {server: dict(reply.histories) for server, reply in self._recalls.items()}
+        self._end = max(1, self.learnt_to)
+        ids: Iterable[int] = self._ids
+        if not self._ids:
+            reach = self._reach()
+            self._end = self._listed_by_quorum(reach)
+            shown = {s: listed for s, listed in shown.items() if reach[s] >= self._end}
+            ids = sorted({obj for listed in shown.values() for obj in listed if obj <= self._end})
+        found: dict[int, Found] = {}
+        witnesses = RemovalReports(self._quorums, self._recalls)
+        for obj in ids:
+            if witnesses.show_burial(obj):
+                self._store.bury(obj)
+                continue
+            histories = {s: parsed for s, listed in shown.items() if (parsed := history_in(listed, obj)) is not None}
+            closed = found_closed(self._quorums, obj, histories, witnesses.closed(obj))
+            settled = closed or self._settled(obj, histories)
+            if settled is not None:
+                found[obj] = settled
+        for obj in ids:
+            if self.knows(obj):
+                self.unsettled.pop(obj, None)  # The object is either rebuilt or damaged.
+            elif obj in found:
+                self._plan(obj, found)
+        self._record_established(found)
+        self._inquiry.begin_anew()
+        self._recalls.clear()
+        self._quorum_since = -1.0
+
+    def _settled(self, obj: int, histories: Mapping[int, ReplicaHistory]) -> Found | None:
+        """Return a history that includes everything this server may have helped to establish before it lost its data.
+
+        If none qualifies yet, return None and mark an object that still needs rebuilding as unsettled.
+        """
+        least, found = self.unsettled.get(obj, ZERO.lt), None
+        if self._quorums.contains_quorum(mask_of(list(histories))):
+            # Keep the earliest lower bound on the timestamp.  A later bound may come from an update that has since been
+            # discarded, and then no history might ever reach that time again.
+            now_least = least_time(self._quorums, histories)
+            least = now_least if least == ZERO.lt else min(least, now_least)
+            found = found_in(self._quorums, histories, least)
+        if found is None and not self.knows(obj):
+            self.unsettled[obj] = least
+        return found
+
+    def _plan(self, obj: int, found: Mapping[int, Found]) -> None:
+        """Queue an object for rebuilding, or defer it until the other objects of its newest update can be rebuilt.
+
+        An update that is not yet established is applied to all its objects at once.  This server must not hold it on
+        one object and refuse it on another.
+        """
+        self.unsettled.setdefault(obj, ZERO.lt)
+        group, head = {obj: found[obj]}, found[obj].history.head
+        if not self._is_proven(head, found):
+            for sibling in head.objects:
+                if sibling not in found or found[sibling].history.head != head or self._is_damaged(sibling):
+                    if obj not in self._together:
+                        self._at_once[obj] = None
+                    self._together[obj] = head.objects
+                    return
+                group[sibling] = found[sibling]
+        self._plans.append(group)
+
+    def _is_proven(self, head: Candidate, found: Mapping[int, Found]) -> bool:
+        """Return whether a record is established, according to the peers or to local data on any of its objects.
+
+        It also counts as established if one of its objects had a later established version before the peers were asked.
+        Had the record been discarded on that object, too few peers would have shown it on another.
+        """
+        for obj in head.objects:
+            shown = found.get(obj)
+            if shown is not None and shown.is_proven and shown.history.head == head:
+                return True
+            if self._had_gone_on(obj, head):
+                return True
+        return any(self.knows(obj) and history_of_sibling(self._store, obj).holds(head.src) for obj in head.whole)
+
+    def _had_gone_on(self, obj: int, record: Candidate) -> bool:
+        """Return whether the object had an established version later than ``record`` before the current request."""
+        return record.lt < self._established_at.get(obj, ZERO.lt)
+
+    def _record_established(self, found: Mapping[int, Found]) -> None:
+        """Remember, for later requests, the newest established version of each object of a multi-object record."""
+        for other in found.values():
+            for obj in other.history.head.objects if len(other.history.head.objects) > 1 else ():
+                latest = self._established_at.get(obj, ZERO.lt)
+                if self.knows(obj):
+                    latest = max(latest, history_of_sibling(self._store, obj).base.src)
+                shown = found.get(obj)
+                if shown is not None:
+                    latest = max(latest, newest_established(shown))
+                if len(self._established_at) >= _ESTABLISHED_KEPT:
+                    self._established_at.clear()
+                self._established_at[obj] = latest
+
+    def _begin_fetching(self, group: Group, now: float) -> bool:
+        """Start fetching the versions that a group needs.  Return False if too many fetches are running."""
+        try:
+            return self._fetch_for(group, now)
+        except ObjectDamaged:  # Skip the group, because this server does not serve a damaged object.
+            return True
+
+    def _fetch_for(self, group: Group, now: float) -> bool:
+        needed = {(obj, lt): found.holders for obj, found in group.items() for lt in versions_of(found.history)}
+        missing = [key for key in needed if not self._store.has_version(*key)]
+        for key in missing:
+            if key not in self._fetching:
+                if not self._fetch(*key, needed[key], now):
+                    return False
+                self._fetching[key] = group
+        if not missing:
+            self._take_over(group)
+        return True
+
+    def fetched(self, obj: int, version: LogicalTimestamp) -> None:
+        """Handle the end of a fetch, successful or not.  Apply the group if this was its last outstanding fetch."""
+        group = self._fetching.pop((obj, version), None)
+        if group is not None and not any(other is group for other in self._fetching.values()):
+            with suppress(ObjectDamaged):
+                self._take_over(group)
+
+    def _take_over(self, group: Group) -> None:
+        """Store the group's histories as accepted here.  If that fails, the objects stay unsettled for a retry."""
+        needed = [(obj, lt) for obj, found in group.items() for lt in versions_of(found.history)]
+        if not all(self._store.has_version(obj, lt) for obj, lt in needed):
+            return
+        if len(group) == 1:
+            ((obj, found),) = group.items()
+            if found.history != ZERO_HISTORY and not self.knows(obj):
+                self._store.take_over(obj, self._proven_by_siblings(found.history))
+                prove_elsewhere(self._store, (obj,), found.history.base)
+        elif not all(self.knows(obj) for obj in group) and not self._accept(group):
+            return
+        for obj in group:
+            self.learnt += self.unsettled.pop(obj, None) is not None
+            self._together.pop(obj, None)
+
+    def _accept(self, group: Group) -> bool:
+        """Accept the update that a group's objects share on all of them.  Return False if the rules forbid it."""
+        head = next(iter(group.values())).history.head
+        shown = [group[obj].history for obj in head.objects]
+        own = [self._before(obj, head, shown[place]) for place, obj in enumerate(head.objects)]
+        for place, history in enumerate(own):
+            if history.latest.lt > head.cur[place] or history.base.src > head.lt_co[place]:
+                return False
+        follows = [record for place, lt in enumerate(head.cur) if (record := shown[place].find(lt)) is not None]
+        if len(follows) < len(own):
+            return False
+        accept(self._store, own, head, follows, (), b"")
+        return True
+
+    def _before(self, obj: int, head: Candidate, shown: ReplicaHistory) -> ReplicaHistory:
+        """Return an object's history before ``head``: the local one if rebuilt, else the peers' without ``head``."""
+        if self.knows(obj):
+            return self._store.history(obj)
+        return ReplicaHistory([record for record in shown.records if record != head])
+
+    def _proven_by_siblings(self, history: ReplicaHistory) -> ReplicaHistory:
+        """Return the history with its newest update marked as established, if another local object shows that."""
+        head = history.head
+        for sibling in head.whole:
+            if self.knows(sibling) and history_of_sibling(self._store, sibling).base.src == head.src:
+                return based_on_head(history)
+        return history
+
+    def _page_done(self) -> None:
+        end, self._end = self._end, 0
+        if not self._ids:
+            self.learnt_to = end
+        if self.learnt_to >= _END and not self.unsettled:
+            self.learnt_to = WHOLE

@@ -1,0 +1,38 @@
+"""Limits on *holds*, during which a replica delays updates so that a mirror catches up (docs/internals/mirror.md)."""
+
+from math import inf
+from typing import Final
+
+from qunfs.protocol.model.change_feed_pages import HOLD_S
+
+SHARE: Final = 0.02
+"""Long-term fraction of the time during which updates may be paused for mirrors, for all clients together."""
+BURST_S: Final = 5.0
+"""Maximum time for pausing updates, in seconds, that the budget can accumulate."""
+
+
+class UpdatePauses:
+    """The current pause of updates (a hold) and the time budget for further pauses.  Times are monotonic seconds."""
+
+    def __init__(self) -> None:
+        self.link: int | None = None
+        """The connection that asked for the current hold, or None if there is no hold."""
+        self._began = self._next = -inf
+        self._budget_s = BURST_S
+        """Budget in seconds when the last hold began.  The hold's duration is subtracted when it ends."""
+
+    def begin(self, link: int, now: float) -> None:
+        """Pause updates for the connection ``link``, if the limits allow it.  A pause is never extended."""
+        budget_s = min(BURST_S, self._budget_s + (now - self._began) * SHARE)
+        if self.link is None and now >= self._next and budget_s > 0:
+            self.link, self._began, self._budget_s = link, now, budget_s
+
+    def is_overdue(self, now: float) -> bool:
+        """Return whether a hold has reached its time limit."""
+        return self.link is not None and now >= self._began + HOLD_S
+
+    def end(self, now: float) -> None:
+        """End the hold.  Updates then run for at least as long as it has lasted."""
+        held_s = min(now - self._began, 2 * HOLD_S)  # The cap keeps a suspended process from using up hours of budget.
+        self.link, self._next = None, now + held_s
+        self._budget_s -= held_s

@@ -1,0 +1,189 @@
+"""The in-memory form of one cached object: its versions, its history, and its unwritten rows.
+
+The state of the head version is the object's stored rows, overlaid with ``HeldObject.rows``.  A version's unwritten
+record is kept on the ``Version`` itself.  :mod:`large_states` explains *grounds*, the areas that hold full states.
+"""
+
+from typing import Final
+
+from qunfs.protocol.model.errors import LocalError, VersionMissing
+from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory
+from qunfs.protocol.store.interface import Difference, FlatChanges
+from qunfs.protocol.store.large_states import Ground, Row, grounds_key, pack_grounds
+from qunfs.protocol.store.layout import PACKED, key_of
+from qunfs.protocol.store.version_tree import HEAVY_BYTES as HEAVY_BYTES
+from qunfs.protocol.store.version_tree import Version, VersionTree, pack_record
+
+NOWHERE: Final = 0
+"""Value of ``HeldObject.lies`` for an object that has no stored header."""
+AWAKE: Final = 1
+"""Value of ``HeldObject.lies`` for an object that is stored in ordinary rows."""
+TRIMMED: Final = 2
+"""Value of ``HeldObject.lies`` for an idle object that was pruned, but is too large to compress into one row."""
+IN_ONE_ROW: Final = 3
+"""Value of ``HeldObject.lies`` for an idle object that is compressed into one row (:mod:`idle_compression`)."""
+_BARRIER: Final = Kind.BARRIER
+_NOTHING: Final[Difference] = {}
+
+
+class HeldObject:
+    """One object in the store's cache.
+
+    ``prefix`` is the key prefix of the head's state rows, and ``stored`` is true if the object has such rows to read.
+    ``lies`` is the form in which the object is stored.
+    """
+
+    __slots__ = (
+        "added",
+        "apart",
+        "ballast",
+        "dirty",
+        "gone",
+        "head",
+        "header_key",
+        "history",
+        "keys",
+        "lies",
+        "memo",
+        "moved",
+        "obj",
+        "prefix",
+        "record_prefix",
+        "recorded",
+        "redo",
+        "rows",
+        "stored",
+        "tree",
+        "used",
+    )
+
+    def __init__(self, obj: int, prefix: bytes, history: ReplicaHistory, tree: VersionTree, stored: bool) -> None:
+        self.obj: Final = obj
+        self.prefix = prefix
+        self.header_key: Final = b"o" + prefix[1:]
+        self.record_prefix: Final = b"v" + prefix[1:]
+        self.tree = tree
+        self.stored = stored
+        self.lies = NOWHERE
+        self.ballast = 0
+        """Extra weight in the cache, counted in versions, for the data that was loaded from a compressed row."""
+        self.apart: tuple[Ground, ...] = ()
+        """The object's full states other than the one that its current version uses.
+
+        They come from fetching a large version from peers, so this is almost always empty.
+        """
+        self.moved = False
+        """True if the object has, or needs, a row that lists the key ranges that hold its full states."""
+        self.rows: dict[bytes, bytes | None] = {}
+        """Unwritten changes to the stored rows of the current version (the head).  None deletes a row."""
+        self.keys: list[bytes] = []
+        """Sorted cache of some keys of ``rows``; see :class:`~qunfs.protocol.store.interface.Overlay`."""
+        self.memo: dict[bytes, bytes | None] | None = None
+        """Read cache of a few stored rows of the head, kept while the object is dirty."""
+        self.gone: set[bytes] | None = None
+        """Packed timestamps of dropped versions whose stored records have yet to be deleted."""
+        self.added: Version | None = None
+        """The most recently added version, for as long as ``redo`` holds its changes against its parent."""
+        self.redo: Difference = _NOTHING
+        self.dirty = False
+        """True if the object has unwritten changes."""
+        self.used = False
+        """True if a request has opened the object since it was last considered for eviction."""
+        self.take(history)
+
+    def take(self, history: ReplicaHistory) -> None:
+        """Set the history, the head and the number of versions that the history needs.  Raises VersionMissing."""
+        head, recorded = None, 0
+        for record in history.records:
+            if record.kind is not _BARRIER:
+                head = self._version_of(record)
+                recorded += 1
+        if head is None:
+            raise LocalError("a history without an object version")
+        self.history, self.head, self.recorded = history, head, recorded
+
+    def _version_of(self, record: Candidate) -> Version:
+        """Return the version that a history record stands for.  Raises VersionMissing if it is not in the tree."""
+        added = self.added
+        version = added if added is not None and record.src is added.lt else self.tree.versions.get(record.src)
+        if version is None:
+            raise VersionMissing(f"the version of {record} is in the history but not held")
+        return version
+
+    def ground_of(self, version: Version) -> Ground | None:
+        """Return the additional full state that a version is based on, or None if it uses the object's current one."""
+        top = version.top()
+        return next((ground for ground in self.apart if ground.root is top), None)
+
+    def stand_below(self, version: Version, old: Version) -> Version:
+        """Switch the object to the key range (*area*) with the full state that ``version`` is based on.
+
+        Return the version stored in that area.  ``old`` is the version stored in the area that was current so far, and
+        is returned if the area stays the same.
+        """
+        ground = self.ground_of(version)
+        if ground is None:
+            return old
+        left = Ground(self.prefix, self.tree.root, old, self.rows, self.keys)
+        self.apart = (*[other for other in self.apart if other is not ground], left)
+        self.prefix, self.tree.root, self.rows, self.keys = ground.prefix, ground.root, ground.rows, ground.keys
+        self.stored = self.moved = True
+        self.memo = None
+        return ground.at
+
+    def record(self, version: Version, parent: bytes, answer: bytes, changes: FlatChanges) -> int:
+        """Set a version's unwritten record, replacing any earlier one.  Return the increase in unwritten rows."""
+        more = 1 if version.record is None else 0
+        record = version.record = pack_record(parent, answer, changes)
+        self.tree.weigh(version, record)
+        return more
+
+    def forget(self, version: Version) -> int:
+        """Discard the record of a version that has left the tree.  Return the change in unwritten rows."""
+        more = 0
+        self.tree.size -= version.size
+        if version is self.added:
+            self.added = None
+        if version.record is not None:
+            version.record = None
+            more = -1
+        if version.stored:
+            if self.gone is None:
+                self.gone = set()
+            self.gone.add(version.wire)
+            more += 1
+        return more
+
+    def take_rows(self, headers: list[Row], states: list[Row], records: list[Row], stamp: bytes = b"") -> None:
+        """Append the object's unwritten rows to the three lists, and mark it clean.  A value of None deletes a row."""
+        tree, prefix = self.tree, self.prefix
+        headers.append((self.header_key, stamp + tree.root.wire + self.history.wire))
+        if self.lies == IN_ONE_ROW:
+            headers.append((key_of(PACKED, self.obj), None))
+        if self.apart or self.moved:
+            self._take_grounds(headers, states)
+        for key, value in self.rows.items():
+            states.append((prefix + key, value))
+        prefix = self.record_prefix
+        for version in tree.versions.values():
+            record = version.record
+            if record is not None:
+                version.record, version.stored = None, True
+                records.append((prefix + version.wire, record))
+        for wire in self.gone or ():
+            records.append((prefix + wire, None))
+        self.gone = None
+        self.memo = None
+        self.rows.clear()
+        self.keys.clear()
+        self.added, self.redo = None, _NOTHING
+        self.stored, self.dirty, self.lies = True, False, AWAKE
+
+    def _take_grounds(self, headers: list[Row], states: list[Row]) -> None:
+        """Append the row that lists the key ranges of the object's full states, and the others' unwritten rows."""
+        self.moved = len(self.apart) > 0 or self.prefix != b"r" + self.header_key[1:]
+        headers.append((grounds_key(self.obj), pack_grounds(self.prefix, self.apart) if self.moved else None))
+        for ground in self.apart:
+            states += [(ground.prefix + key, value) for key, value in ground.rows.items()]
+            ground.rows.clear()
+            ground.keys.clear()

@@ -1,0 +1,240 @@
+"""The store's object cache: load objects and their versions from the rows, and evict them.
+
+This is the lowest of the store's three layers.  :mod:`version_pruning` adds pruning, and :mod:`versions` adds writing
+and logging.
+"""
+
+import struct
+from collections import OrderedDict
+from collections.abc import Mapping
+from typing import Final
+
+import msgpack
+from mypy_extensions import mypyc_attr
+
+from qunfs.protocol.model.errors import (
+    MalformedMessage,
+    ObjectBuried,
+    ObjectDamaged,
+    VersionMissing,
+)
+from qunfs.protocol.model.history import (
+    ZERO_TIMESTAMP,
+    LogicalTimestamp,
+)
+from qunfs.protocol.store.cached_object import IN_ONE_ROW, NOWHERE, HeldObject
+from qunfs.protocol.store.interface import (
+    NO_ROWS,
+    Changes,
+    Difference,
+    MemoryRows,
+    Overlay,
+    Rows,
+    end_of,
+)
+from qunfs.protocol.store.large_states import (
+    Row,
+)
+from qunfs.protocol.store.layout import (
+    DAMAGED,
+    STATE,
+    key_of,
+)
+from qunfs.protocol.store.loading import are_all_plain, load
+from qunfs.protocol.store.version_tree import (
+    Version,
+    compose,
+    inverse,
+    path,
+    record_answer,
+    record_changes,
+)
+
+Genesis = Mapping[int, Mapping[bytes, bytes]]
+"""Map from object id to initial state, for the few objects that do not start empty."""
+
+CACHED_VERSIONS: Final = 150_000
+"""Maximum number of version tree nodes in the cache, over all objects.  They take about 50 MB."""
+CACHED_OBJECTS: Final = 20_000
+"""Maximum number of cached objects.  They take about 40 MB, not counting their versions."""
+UNLOGGED_BYTES: Final = 1024
+"""Number of unlogged bytes in memory that count as one unwritten row when deciding on a checkpoint."""
+_NONEXISTENT_MAX: Final = 64
+"""Maximum number of cached objects that do not exist yet.  An object is looked up several times during its creation."""
+_NOTHING: Final[Difference] = {}
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)
+class ObjectCache:
+    """The cache of objects in use, and the changes that await the next checkpoint."""
+
+    def __init__(self, rows: Rows, genesis: Genesis, cached_versions: int) -> None:
+        self._rows = rows
+        self._all_plain = are_all_plain(rows)
+        self._cached_max = cached_versions
+        self._known: dict[int, HeldObject] = {}
+        self._eviction_queue: OrderedDict[int, HeldObject] = OrderedDict()
+        """The cached objects in eviction order.  An object that was recently used gets a second chance."""
+        self._unmade: dict[int, HeldObject] = {}
+        """A small separate cache of objects that were looked up but do not exist."""
+        self._cached = 0
+        self._dirty: dict[int, HeldObject] = {}
+        """The objects that have unwritten changes."""
+        self._buried: dict[int, list[Row]] = {}
+        """Map from each object whose tombstone is not yet written to the row changes that will write it."""
+        self._rested: dict[int, list[Row]] = {}
+        """Map from idle object to the row changes that compact it at the next checkpoint, unless it is used first."""
+        self._waiting = 0
+        """Upper bound on the number of unwritten rows, plus an allowance for other unlogged data in memory."""
+        self.damaged: set[int] = {int.from_bytes(key[1:], "big") for key, _ in rows.scan(DAMAGED, end_of(DAMAGED))}
+        """The objects that are out of service because their stored data is damaged."""
+        self._unmarked: list[int] = []
+        """The damaged objects whose damage marker is not yet written."""
+        self._genesis = MemoryRows()
+        self._genesis_objects: Final = frozenset(genesis)
+        for obj, state in genesis.items():
+            for key, value in state.items():
+                self._genesis.put(key_of(STATE, obj) + key, value)
+
+    def _load(self, obj: int, making: bool = False) -> HeldObject:
+        """Load an object into the cache and return it.  Raises ObjectDamaged or ObjectBuried.
+
+        An object that does not exist enters the main cache only if ``making`` says that it is about to be created.
+        """
+        if obj in self.damaged:
+            raise ObjectDamaged(obj)
+        known = self._dirty.get(obj) or self._unmade.pop(obj, None) or self._read(obj)
+        # Any client can query any number of nonexistent ids, so these stay out of the main cache.
+        if not (making or known.stored or known.dirty or known.lies != NOWHERE):
+            if len(self._unmade) >= _NONEXISTENT_MAX:
+                self._unmade.clear()
+            self._unmade[obj] = known
+            return known
+        self._known[obj] = self._eviction_queue[obj] = known
+        self._cached += len(known.tree.held) + known.ballast
+        self._forget(known)
+        return known
+
+    def _read(self, obj: int) -> HeldObject:
+        if obj in self._buried:
+            raise ObjectBuried(obj)
+        # Cancel the pending compaction: it is not logged, so later calls must start from the stored rows.
+        if obj in self._rested:
+            self._waiting -= len(self._rested.pop(obj))
+        try:
+            return load(self._rows, obj, obj in self._genesis_objects, self._all_plain)
+        except MalformedMessage as error:
+            raise self._damage(obj) from error
+
+    def _forget(self, spared: HeldObject | None) -> None:
+        """Evict objects that were not opened recently, other than ``spared``, until the cache is within its limits."""
+        queue = self._eviction_queue
+        while len(queue) > CACHED_OBJECTS or (self._cached > self._cached_max and len(queue) > 1):
+            known = queue[next(iter(queue))]
+            if known.used or known is spared:
+                known.used = False
+                queue.move_to_end(known.obj)
+                continue
+            self._evict(known.obj)
+            if known.dirty:  # A dirty object stays in memory until the next checkpoint.
+                self._waiting += len(known.tree.held)
+
+    def _evict(self, obj: int) -> None:
+        known = self._known.pop(obj, None)
+        if known is not None:
+            del self._eviction_queue[obj]
+            self._cached -= len(known.tree.held) + known.ballast
+            if not known.dirty:
+                known.tree.dissolve()
+
+    def _discard(self, obj: int) -> None:
+        """Evict an object, and discard its unwritten changes."""
+        self._evict(obj)
+        known = self._dirty.pop(obj, None)
+        if known is not None:
+            known.tree.dissolve()
+
+    def _mark_dirty(self, known: HeldObject) -> None:
+        known.dirty = True
+        self._dirty[known.obj] = known
+        self._waiting += 1  # Count the object's header row.
+        if known.lies == IN_ONE_ROW:  # A compressed object has to be written out in full again.
+            self._waiting += 1 + len(known.rows) + len(known.tree.held)
+
+    def _damage(self, obj: int) -> ObjectDamaged:
+        """Take an object out of service permanently, discard its unwritten changes, and return the error to raise.
+
+        If the object were loaded again, it could be in an older state than the replica has already reported.
+        """
+        self._discard(obj)
+        self.damaged.add(obj)
+        self._unmarked.append(obj)
+        return ObjectDamaged(obj)
+
+    def _open(self, known: HeldObject, lt: LogicalTimestamp) -> Overlay:
+        """Return an overlay on the state of any version of the object.  Raises VersionMissing."""
+        if lt == ZERO_TIMESTAMP:
+            rows: Rows = self._genesis if known.obj in self._genesis_objects else NO_ROWS
+            return Overlay(rows, key_of(STATE, known.obj), _NOTHING, known.tree.versions.get(lt))
+        rows = self._rows if known.stored else NO_ROWS
+        version = known.head
+        if lt == version.lt:
+            return Overlay(rows, known.prefix, known.rows, version, known.keys)
+        version = self._find(known, lt)
+        ground = known.ground_of(version) if known.apart else None
+        if ground is not None:
+            under = dict(ground.rows)
+            under.update(self._way(known, ground.at, version))
+            return Overlay(self._rows, ground.prefix, under, version)
+        under = dict(known.rows)
+        under.update({key: value for key, (_, value) in self._changes(known, known.head, version).items()})
+        return Overlay(rows, known.prefix, under, version)
+
+    def _find(self, known: HeldObject, lt: LogicalTimestamp) -> Version:
+        version = known.tree.versions.get(lt)
+        if version is None:
+            raise VersionMissing(f"object {known.obj:016x} has no version {lt}")
+        return version
+
+    def _way(self, known: HeldObject, start: Version, end: Version) -> dict[bytes, bytes | None]:
+        """Return the row changes that turn version ``start`` into ``end``, and count them towards a checkpoint."""
+        changes = self._changes(known, start, end)
+        self._waiting += size_of(changes) // UNLOGGED_BYTES
+        return {key: after for key, (_, after) in changes.items()}
+
+    def _changes(self, known: HeldObject, start: Version, end: Version) -> Changes:
+        """Return the net changes from one version to another."""
+        undo, redo = path(start, end)
+        changes: Changes = {}
+        for version in undo:
+            changes = compose(changes, inverse(self._changes_of(known, version)))
+        for version in redo:
+            changes = compose(changes, self._changes_of(known, version))
+        return changes
+
+    def _changes_of(self, known: HeldObject, version: Version) -> Changes:
+        """Return a version's changes against its parent."""
+        record = self._record(known, version)
+        try:
+            return record_changes(record)
+        except (ValueError, TypeError, struct.error, msgpack.UnpackException) as error:
+            raise self._damage(known.obj) from error
+
+    def _answer_of(self, known: HeldObject, version: Version) -> bytes:
+        record = self._record(known, version)
+        try:
+            return record_answer(record)
+        except (ValueError, TypeError, IndexError, struct.error, msgpack.UnpackException) as error:
+            raise self._damage(known.obj) from error
+
+    def _record(self, known: HeldObject, version: Version) -> bytes:
+        """Return a version's record from memory or from the rows.  If it is missing, mark the object as damaged."""
+        record = version.record or self._rows.get(known.record_prefix + version.wire)
+        if record is None:
+            raise self._damage(known.obj)
+        return record
+
+
+def size_of(changes: Changes) -> int:
+    """Return the total size in bytes of the keys, old values and new values in ``changes``."""
+    return sum([len(key) + len(before or b"") + len(after or b"") for key, (before, after) in changes.items()])

@@ -1,0 +1,98 @@
+"""The store's object counts and its index of removed objects, both updated at each checkpoint."""
+
+import struct
+from collections.abc import Container, Iterable, Mapping
+from typing import Final
+
+from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.store.cached_object import AWAKE, NOWHERE, HeldObject
+from qunfs.protocol.store.interface import Rows, end_of
+from qunfs.protocol.store.large_states import Row
+from qunfs.protocol.store.layout import ENDED, HEADER, key_of, rows_after
+
+_COUNTS: Final = b"c"
+_PACKED: Final = struct.Struct(">qqqq")
+_TIME_BYTES: Final = 8
+
+
+class ObjectCounts:
+    """Counts of stored objects, of the removed (``dead``) and compacted (``resting``) among them, and of tombstones."""
+
+    def __init__(self, objects: int, dead: int, resting: int, tombstones: int) -> None:
+        self.objects, self.dead, self.resting, self.tombstones = objects, dead, resting, tombstones
+
+    def after(self, rows: Rows, dirty: Iterable[HeldObject], rested: int, index: list[Row]) -> "ObjectCounts":
+        """Return the counts as they will be once ``dirty`` is written and ``rested`` more objects are compacted.
+
+        Changes to the index of removed objects are appended to ``index``.
+        """
+        objects, dead, resting = self.objects, self.dead, self.resting + rested
+        for known in dirty:
+            if known.lies == NOWHERE:
+                objects += 1
+            elif known.lies != AWAKE:
+                resting -= 1
+            if _index_may_be_stale(known):
+                key = key_of(ENDED, known.obj)
+                before, now = rows.get(key), _removal_time(rows, known)
+                if before != now:
+                    index.append((key, now))
+                    dead += int(before is None) - int(now is None)
+        return ObjectCounts(objects, dead, resting, self.tombstones)
+
+    def row(self) -> Row:
+        """Return the row in which the counts are stored."""
+        return _COUNTS, _PACKED.pack(self.objects, self.dead, self.resting, self.tombstones)
+
+    def told(self) -> dict[str, int]:
+        """Return the counts by name, as a replica's status reports them."""
+        return {
+            "live_objects": self.objects - self.dead,
+            "dead_objects": self.dead,
+            "tombstones": self.tombstones,
+            "resting_objects": self.resting,
+        }
+
+
+def read_census(rows: Rows) -> ObjectCounts:
+    """Read the stored counts, or count the objects if there are none.
+
+    Older formats store no counts, and have no removed or compacted objects.
+    """
+    packed = rows.get(_COUNTS)
+    if packed is not None and len(packed) == _PACKED.size:
+        objects, dead, resting, tombstones = _PACKED.unpack(packed)
+        return ObjectCounts(objects, dead, resting, tombstones)
+    objects = 0
+    for _ in rows.scan(HEADER, end_of(HEADER)):
+        objects += 1
+    return ObjectCounts(objects, 0, 0, 0)
+
+
+def page_of_ended(
+    rows: Rows, waiting: Mapping[int, HeldObject], unusable: Container[int], after: int, most: int
+) -> tuple[list[tuple[int, int]], bool]:
+    """Return up to ``most`` (id, removal time) pairs of removed objects above id ``after``, and whether more follow."""
+    changed = {
+        obj: _removal_time(rows, known) for obj, known in waiting.items() if obj > after and _index_may_be_stale(known)
+    }
+    found = {obj: time for obj, time in changed.items() if time is not None}
+    stored = 0
+    for obj, time in rows_after(rows, ENDED, after, 1 << 62):
+        if obj not in changed and obj not in unusable:
+            found[obj] = time
+            stored += 1
+            if stored > most:
+                break
+    return [(obj, int.from_bytes(found[obj], "big")) for obj in sorted(found)[:most]], len(found) > most
+
+
+def _index_may_be_stale(known: HeldObject) -> bool:
+    """Return whether the object's entry in the index of removed objects may be out of date."""
+    return known.moved or FINAL_KEY in known.rows
+
+
+def _removal_time(rows: Rows, known: HeldObject) -> bytes | None:
+    """Return the packed removal time in the object's head version, or None if the object is not removed."""
+    time = known.rows[FINAL_KEY] if FINAL_KEY in known.rows else rows.get(known.prefix + FINAL_KEY)
+    return None if time is None else time[:_TIME_BYTES]
