@@ -143,7 +143,7 @@ class MetadataWalk(Walk):
         return has_moved_on
 
     async def compare(self, seen: Sequence[tuple[int, int | None]]) -> int:
-        """Queue for rereading each object whose ctime differs from the given one, and return their number."""
+        """Queue for rereading each object that is gone, unreadable or has another ctime, and return their number."""
         found: list[int] = []
 
         async def check(some: Sequence[tuple[int, int | None]]) -> None:

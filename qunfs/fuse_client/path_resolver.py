@@ -129,6 +129,8 @@ class PathResolver:
 
         The replicas may reply in any order.  So a result counts only if the directories above it have not changed since
         before the queries were sent.  Otherwise it might be older than the rename that put it on this path.
+
+        The last id is 0 if that name does not exist.
         """
         before = [self._files.inodes.newest(directory) for directory, _ in names]
         results: dict[Name, LOOKUP3res] = {}

@@ -24,7 +24,7 @@ class Request:
 
     is_done: bool = False
     is_blocked: bool = False
-    """True once a conflicting lock, local or of another client, has been seen."""
+    """True once a conflicting local lock, or another client's exact (not widened) claim, has blocked the request."""
     obstacle: Lock | None = None
     error: OSError | None = None
     questions: dict[bytes, int] = field(default_factory=dict)

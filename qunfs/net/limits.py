@@ -29,7 +29,10 @@ class NetworkLimits:
     """Timeout for connecting, the TLS handshake and the greeting together.  An honest peer needs milliseconds."""
 
     handshakes_inbound_max: int = 256
-    """Maximum pending inbound handshakes.  Above it the oldest is dropped, so a flood cannot lock others out."""
+    """Maximum pending inbound handshakes.
+
+    Above it the oldest is dropped, preferably one on the same transport, so a flood cannot lock others out.
+    """
 
     connections_per_peer_max: int = 64
     """Maximum connections per peer, for a client's mounts and benchmark processes.  Dead ones close in seconds."""

@@ -8,7 +8,8 @@ import trio
 class MemoryBudget:
     """A FIFO semaphore of bytes.  Each reservation also counts against the parent budget.
 
-    A budget takes no more of its parent than it leaves free, so a few children cannot exhaust the parent.
+    A budget that holds bytes may grow only to the amount that is still free in its parent.  So a few children cannot
+    exhaust the parent with small requests.
     """
 
     __slots__ = ("_held_by_children", "_parent", "_size", "_waiting", "held")

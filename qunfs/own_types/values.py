@@ -1,6 +1,6 @@
 """Serialization of the values that user-defined methods take, return and store.
 
-Only types that survive a round trip unchanged are accepted.
+Types that a round trip would change, such as tuples, are rejected.  But bytearray and memoryview come back as bytes.
 """
 
 from typing import Any, Final

@@ -1,4 +1,4 @@
-"""Decide when a scheduled snapshot is due, and when one was missed.  Periods are aligned to midnight UTC."""
+"""Decide when a scheduled snapshot is due, and when one was missed.  Periods count from the Unix epoch."""
 
 import math
 from collections.abc import Sequence

@@ -57,7 +57,7 @@ def is_replicated(file: OpenFile) -> bool:
 
 
 def root_ctime(file: OpenFile) -> int | None:
-    """Return the ctime that belongs to the file's cached root hash, or None if no root is cached."""
+    """Return a ctime at which the file had its cached root hash, 0 if that must be refetched, or None without one."""
     return None if file.replicated is None else file.replicated.root_ctime
 
 
@@ -103,7 +103,7 @@ class RootCommitter:
         return self.state_of(file).draft
 
     async def follow(self, file: OpenFile, who: Credentials) -> bool:
-        """Fetch the attributes and root hash, and rebase uncommitted writes on it.  Return whether one was given."""
+        """Fetch the attributes and root hash, and rebase uncommitted writes.  Return whether the query succeeded."""
         obj, asked = file.object, self._files.inodes.now()
         status, attributes, root = self._files.write_back.contents(obj, who) or await ask_for_root(
             self._service, obj, who

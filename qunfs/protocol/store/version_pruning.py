@@ -200,7 +200,10 @@ class PruningObjectCache(ObjectCache):
         return state, size
 
     def _trim(self, known: HeldObject, size: int) -> None:
-        """Drop the versions outside the history, except up to ``size`` bytes of the latest superseded ones."""
+        """Drop the versions outside the history, except up to ``size`` bytes of the latest superseded ones.
+
+        Versions whose state is stored apart from the object's main rows are kept too.
+        """
         tree, needed, base = known.tree, _needed_by(known.history), known.history.base.src
         for version in [tree.versions[lt] for lt in tree.held if lt not in needed and (lt > base or not size)]:
             if not known.apart or version.top() is tree.root:

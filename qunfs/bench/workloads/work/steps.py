@@ -29,7 +29,7 @@ class Step:
     cold: bool = False
     """Whether the step runs after a remount, with cold caches.  Such steps are left out of the overall mean speed."""
     removes: str = ""
-    """Directory that the step deletes, so that earlier steps' results in it cannot be verified."""
+    """Top-level directory that the step deletes wholly or in part, so that earlier results in it cannot be verified."""
 
 
 UNTAR: Final = 'tar -xf "$SOURCE/tree.tar"'
