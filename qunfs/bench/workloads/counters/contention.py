@@ -71,22 +71,23 @@ def _cell(
     system: System, servers: Servers, operation: str, contending: int, timing: Timing, tell: Tell
 ) -> tuple[Figures, list[int]]:
     """Run once with the given number of contending clients, and return the results and latencies."""
-    latencies: list[int] = []
+    attempts: list[tuple[Figures, list[int]]] = []
 
     def once() -> Figures:
-        nonlocal latencies
         tasks = [asdict(task) for task in tasks_of(system, operation, contending)]
         with client_processes(MODULE, tasks, system.scratch) as clients:
             figures, together = loops(servers, clients, timing)
         first, *others = [done + late for done, late in zip(together.each_ns, together.overdue_ns, strict=True)]
-        latencies = together.latencies_ns
         groups = {"shared": [first], "contending": others[:contending], "isolated": others[contending:]}
         group_latencies = {
             name: summary([one for each in some for one in each]) if some else None for name, some in groups.items()
         }
-        return {"contending_clients": contending, **figures, **group_latencies}
+        result = {"contending_clients": contending, **figures, **group_latencies}
+        attempts.append((result, together.latencies_ns))
+        return result
 
-    return undisturbed(once, timing.attempts, tell), latencies
+    best = undisturbed(once, timing.attempts, tell)
+    return next(attempt for attempt in attempts if attempt[0] is best)
 
 
 def _medians_of_cell(same: Sequence[Figures]) -> Figures:

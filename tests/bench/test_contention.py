@@ -1,0 +1,20 @@
+"""The contention benchmark's choice among repeated attempts."""
+
+from contextlib import nullcontext
+from types import SimpleNamespace
+
+from qunfs.bench.workloads.counters import contention
+
+
+def test_the_latencies_are_those_of_the_least_disturbed_attempt(monkeypatch):
+    def attempt(foreign_cpu, latency_ns):
+        reports = SimpleNamespace(each_ns=[[latency_ns]], overdue_ns=[[]], latencies_ns=[latency_ns])
+        return {"foreign_cpu": foreign_cpu, "disturbed": True}, reports
+
+    attempts = iter([attempt(0.3, 3), attempt(0.1, 1), attempt(0.2, 2)])
+    monkeypatch.setattr(contention, "tasks_of", lambda *_: [])
+    monkeypatch.setattr(contention, "client_processes", lambda *_: nullcontext())
+    monkeypatch.setattr(contention, "loops", lambda *_: next(attempts))
+    system, timing = SimpleNamespace(scratch=None), SimpleNamespace(attempts=3)
+    figures, latencies = contention._cell(system, None, "increment", 0, timing, print)
+    assert (figures["foreign_cpu"], latencies) == (0.1, [1])
