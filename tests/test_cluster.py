@@ -113,7 +113,7 @@ def test_a_failed_create_leaves_nothing(tmp_path: Path, monkeypatch: pytest.Monk
     def full_disk(*args: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(cluster_package.making, "_create_client", full_disk)
+    monkeypatch.setattr(cluster_package.cluster_creation, "_create_client", full_disk)
     with pytest.raises(LocalError, match="No space left on device"):
         create(tmp_path)
     assert os.listdir(tmp_path) == []

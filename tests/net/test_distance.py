@@ -13,7 +13,7 @@ from qunfs.driver import client as driver
 def after_query(monkeypatch):
     now, counters = [100.0], Counter()
     monkeypatch.setattr(driver, "time", SimpleNamespace(monotonic=lambda: now[0]))
-    monkeypatch.setattr(driver.Driver, "__init__", lambda *_: None)
+    monkeypatch.setattr(driver.ClientNetworkDriver, "__init__", lambda *_: None)
     monkeypatch.setattr(driver.QuClient, "_machine", lambda *_, **__: Mock())
     monkeypatch.setattr(driver.QuClient, "_use_limits", lambda _: None)
     cluster = SimpleNamespace(client=lambda _: SimpleNamespace(index=1), quorums=None, limits=None, n=6)
