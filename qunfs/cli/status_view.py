@@ -3,10 +3,12 @@
 import dataclasses
 import json
 import os
+import re
 import time
 import traceback
 from collections.abc import Sequence
 from pathlib import Path
+from typing import Final
 
 from qunfs.admin import scan_reports
 from qunfs.admin.mounts import unsent_updates
@@ -44,6 +46,9 @@ from qunfs.health.view import ClusterView, ResizeStage
 from qunfs.host import mounts
 from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.quorum import mask_of
+
+_UNWRAPPED: Final = "^MOUNT_KILLED|^RESIZE_|start what does not run"
+"""Pattern of the lines that scripts look for, which are not wrapped in a pipe."""
 
 
 def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: bool) -> int:
@@ -120,7 +125,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
 
 def _print_problems(view: ClusterView, found: Sequence[Problem]) -> None:
     for line in problem_lines(found):
-        tell_whole(line)
+        (tell_whole if re.search(_UNWRAPPED, line) else tell)(line)
     if (left := faults_left(view)) < view.cluster.t and view.status.replicas:
         tell(f"the cluster tolerates {counted(left, 'more fault')}" if left else "do not stop another server")
 
