@@ -36,7 +36,8 @@ class Release:
 
     @property
     def protocol(self):
-        return int(_NUMBER.search((self.folder / NUMBERS).read_text())[1])
+        (numbers,) = self.folder.glob("qunfs/protocol/model/protocol*s.py")  # Earlier releases have protocols.py.
+        return int(_NUMBER.search(numbers.read_text())[1])
 
     @property
     def how(self):

@@ -34,21 +34,12 @@ DEFINES_BYTES = re.compile(r"Struct\(|struct\.pack|^_?(\w+_)?(FORMAT|MAGIC)\b|CR
 ALSO = (
     *("blocks/names", "blocks/encryption", "block_server/losses", "cluster/history"),
     *("net/handshake", "net/version_negotiation"),
-    *(
-        "protocol/model/packing",
-        "protocol/model/private_ids",
-        "protocol/store/idle_compression",
-        "nfsd/locks/monitor_list",
-    ),
-    *("objects/genesis", "snapshots/table", "upkeep/notices", "upkeep/job_records", "nfsd/handles"),
-    *(
-        "delegation/write_back_queue",
-        "delegation/commit_timestamps",
-        "own_types/execution",
-        "own_types/values",
-        "own_types/ids",
-    ),
-    *(f"protocol/replica/{one}" for one in ("startup", "litter", "learning_rule", "queries", "object_sync")),
+    *("protocol/model/packing", "protocol/model/private_ids", "protocol/store/idle_compression"),
+    *("objects/genesis", "snapshots/table", "upkeep/notices", "upkeep/job_records"),
+    *("nfsd/handles", "nfsd/locks/monitor_list", "delegation/write_back_queue", "delegation/commit_timestamps"),
+    *("own_types/execution", "own_types/values", "own_types/ids"),
+    *(f"protocol/replica/{one}" for one in ("startup", "abandoned_record_limit", "rebuild_rule", "queries")),
+    "protocol/replica/object_sync",
     *("protocol/replica/state_machine", "nfsd/reply_cache", "locks/locker", "host/mounts", "host/reloading"),
     *("upkeep/mount_heartbeats", "upkeep/garbage_collection", "upkeep/scrubbing", "cluster/tables"),
 )
@@ -106,7 +97,7 @@ def test_no_format_changes_without_a_new_protocol(previous):
 
 def test_a_changed_format_is_noticed_and_a_changed_comment_is_not(tmp_path):
     changed = releases.copy(tmp_path)
-    changed.edit("qunfs/blocks/messages.py", '"""What became of a request."""', '"""A request ends so."""')
+    changed.edit("qunfs/blocks/messages.py", '"""The result code of a request."""', '"""A request ends so."""')
     assert not unchecked(THIS, changed)
     changed.edit("qunfs/blocks/messages.py", "WRONG_NAME = 6", "WRONG_NAME = 7")
     changed.edit("qunfs/vfs/journal.py", 'b"3 "', 'b"4 "')
