@@ -19,7 +19,7 @@ _LAST_DATA_RECV_MS: Final = struct.Struct("=52xI")
 
 
 class CallExpired(Exception):
-    """The call must not run now.  Its connection is closed, so that a client that still waits retransmits it."""
+    """The call must not run now.  It gets no reply, and a TCP connection is closed, so a waiting client resends it."""
 
 
 class ArrivalTime(NamedTuple):
@@ -27,7 +27,10 @@ class ArrivalTime(NamedTuple):
 
     at: float
     wall_ahead_s: float
-    """Wall clock minus monotonic clock at arrival. It reveals a suspend, which stops the monotonic clock."""
+    """Wall clock minus monotonic clock, measured when the TCP connection opened, or by `now`.
+
+    A later increase reveals a suspend, which stops the monotonic clock, and is added to the call's age.
+    """
     connected_at: float = -math.inf
 
     @classmethod
@@ -39,7 +42,7 @@ class ArrivalTime(NamedTuple):
         return trio.current_time() - self.at + max(_wall_ahead_s() - self.wall_ahead_s, 0.0) <= RECENT_S
 
     def require_recent(self) -> None:
-        """Raise `CallExpired` if the call arrived more than RECENT_S seconds ago."""
+        """Raise `CallExpired` if the call's age, including any increase over ``wall_ahead_s``, exceeds RECENT_S."""
         if not self.is_recent:
             raise CallExpired(
                 f"a change has waited for over {RECENT_S:g} s; a client that still wants it sends it again"
@@ -62,7 +65,7 @@ class TimestampingReader:
         """True once data has waited unread for too long.  Later data may have waited as long at the sender."""
 
     def receive(self, most: int) -> bytes:
-        """Receive up to ``most`` bytes like ``recv``, and update ``last`` unless reading has fallen behind."""
+        """Receive up to ``most`` bytes like ``recv``, and update ``last`` unless reading had already fallen behind."""
         info = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECV_MS.size)
         arrival = self.last._replace(at=trio.current_time() - _LAST_DATA_RECV_MS.unpack(info)[0] / 1000)
         data = self._socket.recv(most)

@@ -17,7 +17,10 @@ from qunfs.vfs.open_file import BaseVersion, OpenFile
 from qunfs.vfs.write_errors import WriteErrors
 
 SHARED_S: Final = 60.0
-"""How long a file is written synchronously after a conflict dropped its writes, so two servers cannot keep doing so."""
+"""How long a file is written synchronously after its writes were dropped.
+
+Otherwise two servers could keep making each other drop their writes.
+"""
 _SHARED_KEPT: Final = 4096
 
 

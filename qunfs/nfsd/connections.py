@@ -228,7 +228,10 @@ class Connections:
                 trio.lowlevel.notify_closing(sock)
 
     def _register(self, sock: socket.socket, peer: Peer, refusal: str) -> _Connection:
-        """Register a new connection, and evict an idle one if that exceeds the limit."""
+        """Register a new connection.
+
+        Above the limit, the address with the most connections loses its least recently used one, even if that is busy.
+        """
         if refusal:
             log.warning("%s is refused: %s", peer.address, refusal)
             pool, most, source = self._strangers, self._bounds.few, self._refused_state

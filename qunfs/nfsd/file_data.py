@@ -49,9 +49,10 @@ _STEP_MAX_NS: Final = 4096
 Clocks are coarse.  With a different step at each server, a client does not mistake another server's write for its own.
 """
 _GUARDED_ATTEMPTS: Final = 8
-"""Maximum attempts at a directory's SETATTR with a ctime guard, after which it is sent unguarded.
+"""Maximum attempts at a directory's SETATTR with this server's own ctime guard, after which it is sent unguarded.
 
-In a busy directory the guard might never hold.  By then, the replicas have just shown repeatedly that they reply.
+In a busy directory the guard might never hold.  By then, the replicas have just shown repeatedly that they reply.  A
+guard that the client has given is never dropped.
 """
 
 Permit = Callable[[Credentials, fattr3], None]

@@ -1,6 +1,7 @@
 """NFS file handles: the ids of an export, its root and an object, with a MAC that prevents forgery.
 
-A handle depends on no server state but the key, so it survives restarts and renames and is valid at every server.
+A handle depends on no server state but the key, so it survives restarts and renames.  It is valid at every server of
+the cluster that has the same key and exports the same path.
 """
 
 import contextlib

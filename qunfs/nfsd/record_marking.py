@@ -56,7 +56,7 @@ class RecordDecoder:
     def take_untrusted(self) -> bytes | None:
         """Remove and return the next record, or None if it is incomplete.
 
-        Raises `DecodeError` if the record is too large, after which the stream is unusable.
+        Raises `DecodeError` if the record is too large or has too many fragments, after which the stream is unusable.
         """
         stream = self._stream
         while len(stream) >= UNIT:

@@ -1,4 +1,4 @@
-"""Assemble the NFS server, which serves all its RPC programs on one port."""
+"""Assemble the NFS server, which serves the NFS, MOUNT and lock programs on one port."""
 
 import contextlib
 import errno

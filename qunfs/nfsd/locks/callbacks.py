@@ -100,7 +100,7 @@ class Callbacks:
             _warn(link.address, "the answer to a call", "lockd", error)
 
     async def state_of(self, link: AddressPair) -> int | None:
-        """Return the NSM state number of a client's rpc.statd, 0 if it replies without one, or None if it is silent."""
+        """Return the NSM state number of a client's rpc.statd, 0 if it gives none, or None if it cannot be reached."""
         state = None
         with contextlib.suppress(*FAILURES):
             async with self._rpc_client(link, NSM_PROGRAM, NSM_V1) as client:

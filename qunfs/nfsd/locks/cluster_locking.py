@@ -49,7 +49,10 @@ class ServerLocks:
         await self.data.settle(obj)
 
     async def discard(self, _obj: int, _users: Collection[int], /) -> None:
-        """Drop all unstable writes, since their writers are unknown.  Clients that are not fenced resend theirs."""
+        """Drop all unstable writes to replicated contents, since their writers are unknown.
+
+        Clients that are not fenced resend theirs.
+        """
         await self.data.discard()
 
 

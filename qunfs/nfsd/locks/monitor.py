@@ -56,7 +56,10 @@ class MonitoredClient:
     seen_at: float = -math.inf
     reclaims: int = 0
     is_unaware: bool = False
-    """True if the client was monitored before the server's restart, and has yet to be notified of that restart."""
+    """True if the client has yet to be notified of the server's restart.
+
+    It is set for the clients that the previous run saved, and again for one that is cut off in the grace period.
+    """
     is_cut_off: bool = False
     """True if the client stopped replying during the grace period, so some of its reclaims may be missing."""
     is_suspect: bool = False
