@@ -1,8 +1,8 @@
 """The model of a cluster's health that all commands share.
 
 :mod:`.collect` queries the cluster, and returns a :class:`.view.ClusterView`.  The rules are pure functions of that
-view: :mod:`.problems` derives a list of :class:`.codes.Problem`, and :mod:`.guard` decides from those whether a server
-can be spared.  Read :mod:`.codes` first.
+view: :mod:`.problems` derives a list of :class:`.codes.Problem`, and :mod:`.stop_safety` decides from those whether a
+server can be spared.  Read :mod:`.codes` first.
 
 * ``status_queries.py`` and ``direct_queries.py`` fetch the replicas' status replies.
 * ``replicas.py`` interprets them.
