@@ -144,7 +144,7 @@ class LocalContents(ContentsBackend):
 
     async def _commit_recovered_writes(self, file: OpenFile, status: os.stat_result) -> None:
         """Commit the writes that an earlier mount left uncommitted in the content file."""
-        log.warning("object %x: an earlier mount ended before recording its last write; recording it now", file.object)
+        log.warning("object %x: an earlier mount ended with an uncommitted write; recording it now", file.object)
         file.note_change(file.owner, max(status.st_mtime_ns, file.known.mtime))
         file.local.mended_from = file.known.size
         with self._mending(file, "last write"):

@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import pyfuse3
 import pytest
@@ -225,7 +226,7 @@ def test_what_the_library_says_is_in_the_error(tmp_path, monkeypatch):
     monkeypatch.setattr(pyfuse3, "init", init)
     (tmp_path / "m").mkdir()
     with pytest.raises(LocalError, match="fuse: no luck today"):
-        trio.run(serve, None, tmp_path / "m", tmp_path / "c")
+        trio.run(serve, Mock(), tmp_path / "m", tmp_path / "c")
 
 
 def test_options(monkeypatch):
