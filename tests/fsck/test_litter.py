@@ -144,8 +144,8 @@ async def test_a_silent_replica_is_not_waited_for_long_after_a_quorum(autojump_c
 def test_a_client_that_was_removed_is_told_of_by_its_number() -> None:
     cluster = SimpleNamespace(clients=[SimpleNamespace(index=2, name="guest")])
     named, removed = litter_lines(cluster, {2: 1, 3: 9})
-    assert named.startswith("client guest has abandoned records on at least 1 object ")
-    assert removed.startswith("client number 3, which was removed, has abandoned records on at least 9 objects ")
+    assert named.startswith("client guest has abandoned records on at least 1 object;")
+    assert removed == "client number 3, which was removed, has abandoned records on at least 9 objects"
     assert litter_objects(cluster, {3: 9}) == [{"client": 3, "name": None, "objects": 9}]
 
 

@@ -98,7 +98,7 @@ def test_a_release_that_does_not_start_is_reported_with_the_way_back(c, tmp_path
     THIS.said("up", c)
     words = broken.said("upgrade", c, "--restart", code=1)
     assert "out of order" in words
-    assert "to go back" in words
+    assert "you can go back" in words
     assert words.endswith(" --durability sync\n")
     THIS.said("up", c)
     assert told(THIS, c)["may_stop"]
