@@ -31,7 +31,9 @@ def test_processes_dump_their_tasks_and_are_found_after_a_move_but_not_from_a_co
     run("qunfs up moved; rmdir /mnt/d; qunfs umount /mnt")
     assert run("ls").split() == ["copy", "moved"]
     assert "Traceback" not in run("cat moved/log/*")
-    assert "1 replica stopped\n" in run("mv moved /mnt/other-disk; qunfs down /mnt/other-disk")
+    # Between disks, mv copies and then removes, and fails if a process creates a file meanwhile.
+    run("pids=$(cat moved/run/*.pid); kill -STOP $pids; mv moved /mnt/other-disk; kill -CONT $pids")
+    assert "1 replica stopped\n" in run("qunfs down /mnt/other-disk")
 
 
 def test_a_name_that_means_loopback_is_warned_of_and_listen_helps(site: Site) -> None:
