@@ -6,7 +6,7 @@ and work without that server.  The other replicas follow, and that server comes 
 
 import shlex
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -19,7 +19,7 @@ from qunfs.health import stop_safety
 from qunfs.health.collect import collect_servers
 from qunfs.health.replicas import ClusterStatus, forked, newest
 from qunfs.health.status_queries import cluster_status
-from qunfs.host import mounts, reloading
+from qunfs.host import mounts, processes, reloading, systemd_units
 from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.errors import LocalError
 
@@ -46,6 +46,26 @@ def reload_replicas(cluster: Cluster, pause_s: float, show: Callable[[str], None
     if refused:
         raise LocalError("; ".join(refused))
     return running
+
+
+def stop_removed(cluster: Cluster, earlier: Sequence[Cluster]) -> None:
+    """Stop this machine's replicas that a resize has retired, or whose new keys are on another machine."""
+    for old in {one.server_set: one for version in earlier for one in version.sets()}.values():
+        if cluster.with_set(old.server_set).server_set != old.server_set:
+            processes.stop(old, running_here(old))
+    for one in cluster.sets():
+        if replaced := [server for server in running_here(one) if not one.has_keys(server)]:
+            systemd_units.stop(one, replaced)
+
+
+def moved_here(cluster: Cluster, earlier: Sequence[Cluster]) -> list[int]:
+    """Return this machine's running replicas whose address has changed, which a reload cannot apply."""
+    before = [one for version in earlier for one in version.sets() if one.server_set == cluster.server_set]
+    return [
+        server
+        for server in running_here(cluster)
+        if any(old.servers[server].addresses[0] != cluster.servers[server].addresses[0] for old in before)
+    ]
 
 
 def _keys_mtime(cluster: Cluster, server: int) -> float:

@@ -417,7 +417,12 @@ class ResizeReadiness:
         """Yield the operator's steps that must precede closing the old servers to clients, each with its machine."""
         cluster = self.old.cluster
         where, file = shlex.quote(str(cluster.directory)), cluster.directory / FILE_NAME
-        for host, some in _by_host(self.new.cluster, self.new.silent()):
+        with_card = [server for server in self.new.silent() if self.new.cluster.servers[server].has_card]
+        accept = "qunfs accept DIR FILE"
+        install = accept if cluster.uses_cards else "qunfs reload DIR"
+        for host, some in _by_host(self.new.cluster, with_card):
+            yield f"bring {file} to {host}, and run there for new {named('server', some)}: {accept} && qunfs up DIR"
+        for host, some in _by_host(self.new.cluster, [one for one in self.new.silent() if one not in with_card]):
             options = " ".join(f"--new-server {server}" for server in some)
             yield (
                 f"start new {named('server', some)} on {host}, with DIR as the cluster's directory there: "
@@ -425,7 +430,7 @@ class ResizeReadiness:
             )
         behind = [server for server in self.old.silent() if self.old.cause(server) == "another cluster.toml"]
         for host, some in _by_host(cluster, behind):
-            yield f"bring {file} to {host}, and run there for old {named('server', some)}: qunfs reload DIR"
+            yield f"bring {file} to {host}, and run there for old {named('server', some)}: {install}"
         for host, some in _by_host(cluster, sorted(set(self.old.silent()).difference(behind))):
             yield f"start old {named('server', some)} on {host}, or see why there is no answer: qunfs up DIR"
         if behind:  # These servers cannot yet report which clients lack the new cluster.toml.

@@ -33,6 +33,11 @@ def of_this_machine(cluster: Cluster) -> tuple[list[int], list[int]]:
     """Return this machine's replicas, and the subset that is running.  Raises LocalError if it has no replicas."""
     running = running_here(cluster)
     here = [server for server in range(cluster.n) if server in running or cluster.is_here(server)]
+    if not here and cluster.uses_cards:
+        raise LocalError(
+            f"{cluster.directory}: no replica's keys are installed here; where a server's card was made, run: "
+            "qunfs accept DIR FILE && qunfs up DIR"
+        )
     if not here:
         raise LocalError(
             f"{cluster.directory}: no replica's keys are on this machine: bring its directory servers/I here, or use "

@@ -177,16 +177,21 @@ class RollingRestart:
         time.sleep(REDIAL_MAX_S)
         return now
 
-    def restart(self, server: int) -> None:
-        """Stop a server, start it with this release and its old options, and wait for it.  Raises LocalError."""
+    def stop(self, server: int) -> list[str]:
+        """Stop a server, adopt its environment variables, and return the options with which to start it again."""
         options, pid = self._options(server), processes.replica_pid(self._cluster, server) or 0
         for name in _VARIABLES_KEPT:
             os.environ.pop(name, None)
             if (value := processes.variable_of(pid, name)) is not None:
                 os.environ[name] = value
-        renew = f"qunfs deploy systemd {self._directory} -o /etc/systemd/system --force && systemctl daemon-reload"
         self._show(f"server {server} restarts")
         systemd_units.stop(self._cluster, [server])
+        return options
+
+    def restart(self, server: int) -> None:
+        """Stop a server, start it with this release and its old options, and wait for it.  Raises LocalError."""
+        options = self.stop(server)
+        renew = f"qunfs deploy systemd {self._directory} -o /etc/systemd/system --force && systemctl daemon-reload"
         try:
             start(self._cluster, [server], options, lambda _: None, self._warn)
             release = self.await_back(server).status.replicas[server].release

@@ -31,11 +31,23 @@ def tell_others(loaded: "Cluster", running: Sequence[int], last: int | None = No
     This machine cannot know whether those replicas are stopped or are running elsewhere.
     """
     others = [one for one in range(loaded.n) if one not in running and one != last]
-    if others:
+    if loaded.uses_cards:
+        tell_to_accept(loaded)
+    elif others:
         say(
             f"{named('replica', others)} do{'es' if len(others) == 1 else ''} not run on this machine: where they do, "
             f"bring {loaded.directory / 'cluster.toml'} there, then: qunfs reload"
         )
+
+
+def tell_to_accept(loaded: "Cluster", then: str = "") -> None:
+    """Tell the user to send cluster.toml to the other operators, and print the hash that they will see."""
+    from qunfs.cluster.accepting import file_hash
+    from qunfs.cluster.file import read
+
+    path = loaded.directory / "cluster.toml"
+    say(f"send {path} to all servers and clients, and run there: qunfs accept DIR FILE{then}")
+    say(f"their operators should see: SHA-256 {file_hash(read(path))}")
 
 
 def take_over(loaded: "Cluster", pause_s: float = 0.0) -> list[int]:

@@ -1,5 +1,6 @@
 """``qunfs init``: create a cluster's configuration and keys."""
 
+import os
 import shlex
 from enum import StrEnum
 from pathlib import Path
@@ -8,6 +9,7 @@ from typing import Annotated
 import typer
 
 from qunfs.base.formatting import counted
+from qunfs.cli.config_changes import tell_to_accept
 from qunfs.cli.enable_contents import tell_of_contents
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
@@ -33,7 +35,9 @@ def init(
     ] = None,
     servers: Annotated[
         str | None,
-        typer.Option(metavar="HOST:PORT,...", help="Where the replicas listen; free loopback ports by default."),
+        typer.Option(
+            metavar="HOST:PORT,...", help="The replicas' addresses or card files; free loopback ports by default."
+        ),
     ] = None,
     clients: Annotated[
         str, typer.Option(metavar="NAMES", help="Number of clients, or their names separated by commas.")
@@ -51,7 +55,8 @@ def init(
     """Create a cluster.
 
     This writes cluster.toml, keys and certificates to DIR.  The cluster has 3t+2b+1 replicas unless --servers lists
-    more.  Private keys are readable only by their owner.
+    more.  Private keys are readable only by their owner.  For a server that is given as a file from "qunfs card", no
+    private key is created here.
 
     \b
     Example:
@@ -59,6 +64,7 @@ def init(
       qunfs init c --contents replicated
       qunfs init c --times rest_after=1m,bury_after=10m
       qunfs init c -b 1 --servers a:9000,b:9000,c:9000,d:9000,e:9000,f:9000
+      qunfs init c -b 1 --servers a.card,b.card,c.card,d.card,e.card,f.card
 
     Exit codes: 0 created, 1 not created (DIR is in use, or the numbers are invalid for a cluster), 2 wrong usage.
     """
@@ -84,8 +90,10 @@ def init(
         say(warning)
     quoted = shlex.quote(str(directory))
     elsewhere = [server.index for server in made.servers if not made.is_here(server.index)]
-    if elsewhere:
-        say(f"next, for each server on another machine: qunfs bundle {quoted} --server {elsewhere[0]}; there: qunfs up")
+    if made.uses_cards:
+        tell_to_accept(made, "; then: qunfs up DIR")
+    if bundled := [server for server in elsewhere if not made.servers[server].has_card]:
+        say(f"next, for each server on another machine: qunfs bundle {quoted} --server {bundled[0]}; there: qunfs up")
     if len(elsewhere) < made.n:
         say(f"next: qunfs up {quoted}")
 
@@ -96,8 +104,12 @@ def parse_addresses(text: str) -> list[tuple[str, int]]:
 
 
 def parse_address(option: str, text: str, example: str = "10.0.0.1:9000") -> tuple[str, int]:
-    """Parse ``host:port``.  If it is invalid, raise LocalError that names ``option`` and shows ``example``."""
+    """Parse ``host:port``, or read a card file.  Otherwise raise LocalError that names ``option`` and ``example``."""
     host, colon, port = text.strip().rpartition(":")
     if not colon or not host or not port.isdecimal():
+        if text.strip().endswith(".card") or os.path.isfile(text.strip()):
+            from qunfs.cluster import cards
+
+            return cards.read(Path(os.path.expanduser(text.strip())))  # Shells do not expand ~ after a comma.
         raise LocalError(f"{option}: {text.strip()!r} is not HOST:PORT; give for example {example}")
     return host.removeprefix("[").removesuffix("]"), int(port)

@@ -21,7 +21,7 @@ _TASKS: Final = {
     "Monitor and debug": ("status", "top", "locks", "inspect", "trace"),
     "Back up and restore": ("snapshot", "dump", "load", "handover"),
     "Check and maintain": ("fsck", "rebuild", "compact", "contents", "upkeep"),
-    "Deploy and reconfigure": ("bundle", "deploy", "client", "server", "reload", "upgrade", "resize"),
+    "Deploy and reconfigure": ("card", "accept", "bundle", "deploy", "client", "server", "reload", "upgrade", "resize"),
     "Try and measure": ("demo", "bench"),
     "Get help": ("help", "completion"),
 }

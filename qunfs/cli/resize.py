@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from qunfs.base.formatting import size
+from qunfs.cli.config_changes import tell_to_accept
 from qunfs.cli.init import parse_addresses
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import ProgressLine, say
@@ -36,7 +37,9 @@ def resize(
     ] = None,
     servers: Annotated[
         str | None,
-        typer.Option(metavar="HOST:PORT,...", help="Where the new replicas listen; free loopback ports by default."),
+        typer.Option(
+            metavar="HOST:PORT,...", help="The new replicas' addresses or card files; free loopback ports by default."
+        ),
     ] = None,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
     cancel: Annotated[bool, typer.Option("--cancel", help="Cancel the resize and keep the old servers.")] = False,
@@ -127,7 +130,12 @@ def _quorums(base: "Cluster", b: int | None, t: int | None, addresses: Addresses
 
 
 def _matches(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> bool:
-    """Return whether the cluster already has the requested fault tolerance and, if given, the addresses."""
+    """Return whether the cluster already has the requested fault tolerance and, if given, the addresses and cards."""
+    from qunfs.cluster.cards import Card
+
+    for given, server in zip(addresses or (), cluster.servers, strict=False):
+        if isinstance(given, Card) and given.certificate_der != server.certificate_der:
+            return False
     if addresses is None:
         return (cluster.b, cluster.t) == (quorums.b, quorums.t)
     return cluster.quorums == quorums and list(addresses) == [(one.host, one.port) for one in cluster.servers]
@@ -228,6 +236,8 @@ def _run(run: "ResizeRun", cluster: "Cluster", line: ProgressLine) -> "Cluster":
         line.clear()
         if isinstance(waiting := main_error(error), OperatorActionNeeded):
             say("\n".join(["the resize waits for these steps:", *(f"  {step}" for step in waiting.steps)]))
+            if cluster.uses_cards:
+                tell_to_accept(cluster)
             say(f"then run: {again}; --force continues without unreachable servers or clients")
             raise typer.Exit(EXIT_WAITING) from error
         code = not_done(error, 1)
@@ -254,6 +264,8 @@ def _report_end(before: "Cluster", ended: "Cluster", run: "ResizeRun") -> None:
         say(f"bring {ended.directory / FILE_NAME} to all servers and clients; the {age} servers then stop{waits}")
     else:
         say(f"the {age} servers are stopped; if there are clients on other machines, bring them {FILE_NAME}")
+    if before.uses_cards:
+        tell_to_accept(ended)
     if has_switched:
         first, last = (old.server_directory(server).relative_to(old.directory) for server in (0, old.n - 1))
         folders = f"{first}" if old.n == 1 else f"{first} to {last}"

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base.paths import absolute
+from qunfs.cluster.cards import WAITING, Card
 from qunfs.cluster.file import CONTENTS, HOST, NAME, NAME_RULE, load, text_of
 from qunfs.cluster.keys import new_certificate, new_mac_key, write_new
 from qunfs.cluster.model import CLIENTS_MAX, FILE_NAME, Client, Cluster, Genesis, Server, is_free
@@ -64,9 +65,10 @@ def create(
     genesis = genesis or Genesis(os.getuid(), os.getgid(), 0o755, time.time_ns())
     with _new_directory(directory):
         identity = os.urandom(16)
-        servers = tuple(_create_server(directory, identity, i, *address) for i, address in enumerate(addresses))
+        servers = tuple(_create_server(directory, identity, i, address) for i, address in enumerate(addresses))
         pinned = tuple(_create_client(directory, identity, i + 1, name) for i, name in enumerate(names))
         cluster = Cluster(directory, identity, quorums, servers, pinned, genesis, times=times, protocol=PROTOCOL)
+        check_cards(cluster)
         if contents == "replicated":
             cluster = with_contents(cluster)
         write_new(directory / FILE_NAME, text_of(cluster), 0o644)
@@ -97,6 +99,14 @@ def check_servers(quorums: QuorumSystem, addresses: Sequence[tuple[str, int]]) -
         check_address(host, port)
     if len(set(addresses)) < len(addresses):
         raise LocalError("two servers have the same address; give each its own host:port")
+
+
+def check_cards(cluster: Cluster, replaced: Sequence[Server] = ()) -> None:
+    """Raise LocalError if a card repeats the keys or address of another member, or the keys of a ``replaced`` one."""
+    if cluster.uses_cards:
+        from qunfs.cluster.public_keys import require_distinct
+
+        require_distinct(cluster, "give each server a new card of its own, from: qunfs card", replaced)
 
 
 def check_name(name: str) -> None:
@@ -147,7 +157,7 @@ def _new_directory(directory: Path) -> Iterator[None]:
         raise LocalError(f"{directory}: already holds a cluster; choose another directory, or remove this one first")
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        if any(directory.iterdir()):
+        if any(entry.name != WAITING for entry in directory.iterdir()):
             raise LocalError(f"{directory}: not empty; choose a new or empty directory")
         try:
             yield
@@ -161,10 +171,12 @@ def _new_directory(directory: Path) -> Iterator[None]:
         raise LocalError(f"{where}: {error.strerror}; choose a directory that you can write to") from error
 
 
-def _create_server(directory: Path, identity: bytes, index: int, host: str, port: int) -> Server:
+def _create_server(directory: Path, identity: bytes, index: int, address: tuple[str, int]) -> Server:
+    if isinstance(address, Card):
+        return address.server(index)
     own = _private_directory(directory / "servers" / str(index))
     certificate_der = new_certificate(own, common_name(identity, Peer("server", index)))
-    return Server(index, host, port, certificate_der, new_mac_key(own))
+    return Server(index, *address, certificate_der, new_mac_key(own))
 
 
 def _create_client(directory: Path, identity: bytes, index: int, name: str) -> Client:

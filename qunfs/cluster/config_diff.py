@@ -6,11 +6,13 @@ without any code here, while changes to comments and spelling are ignored.
 
 import tomllib
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any, Final
 
 from qunfs.base.formatting import moment_text, named
 from qunfs.cluster.file import text_of
 from qunfs.cluster.model import Cluster
+from qunfs.cluster.snapshots import NO_SNAPSHOTS
 from qunfs.cluster.times import TIME_KEYS
 
 _KEY_MATERIAL: Final = ("certificate", "mac_public", "key_fingerprint")
@@ -31,6 +33,17 @@ def changes(old: Cluster, new: Cluster, *, brief: bool = False) -> list[str]:
     if not brief and (lost := sorted({version for version, _ in set(old.history) - set(new.history)})):
         found.append(f"lacks {named('version', lost)} of the history")
     return list(dict.fromkeys(found))
+
+
+def summary(cluster: Cluster) -> list[str]:
+    """Return every setting of a file that has no predecessor here, as phrases like those of :func:`changes`."""
+    found = list(_drops(replace(cluster, snapshots=NO_SNAPSHOTS), cluster))
+    for key, value in _with_members(_settings(cluster)).items():
+        if isinstance(value, dict):
+            found += _added(key, value, brief=False) if value else ()
+        elif key not in _KEY_MATERIAL:
+            found.append(f"has {key} {_shown(value)}")
+    return found
 
 
 def _settings(cluster: Cluster) -> _Table:

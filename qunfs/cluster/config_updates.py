@@ -9,7 +9,6 @@ A function that cannot make its change raises LocalError, and has then changed n
 """
 
 import contextlib
-import fcntl
 import os
 import shutil
 from collections.abc import Iterator
@@ -18,8 +17,8 @@ from pathlib import Path
 from typing import Any
 
 from qunfs.base.paths import give_to_owner, sync_directory
-from qunfs.cluster import fork_check, keys
-from qunfs.cluster.cluster_creation import check_address, check_name, common_name
+from qunfs.cluster import cards, fork_check, keys
+from qunfs.cluster.cluster_creation import check_address, check_cards, check_name, common_name
 from qunfs.cluster.file import INDEX_MAX, VERSION_MAX, load, read, text_of
 from qunfs.cluster.history import next_version
 from qunfs.cluster.keys import PRIVATE, new_certificate, new_mac_key
@@ -165,7 +164,8 @@ def rotate_server(
 ) -> Cluster:
     """Give a server new keys, and a new address if one is given.  Return the changed cluster.
 
-    With ``anew``, the server also counts as replaced, so its old data is no longer used.
+    With ``anew``, the server also counts as replaced, so its old data is no longer used.  If ``address`` is a card,
+    the server gets the card's keys.
     """
     with _changing(directory) as cluster:
         own = cluster.server_directory(server)
@@ -174,13 +174,27 @@ def rotate_server(
         check_address(host, port)
         if any((host, port) in other.addresses for other in cluster.servers if other is not old):
             raise LocalError(f"another server has the address {host}:{port}; give server {server} one of its own")
+        block_port = old.block_port if (host, port) == (old.host, old.port) else 0
+        replacement = os.urandom(8) if anew else old.replacement
+
+        def servers_with(certificate_der: bytes, mac_public: bytes) -> tuple[Server, ...]:
+            new = Server(server, host, port, certificate_der, mac_public, block_port, replacement)
+            servers = tuple(new if other is old else other for other in cluster.servers)
+            return with_block_ports(servers) if cluster.replicates_contents else servers
+
+        if isinstance(address, cards.Card):
+            changed = replace(cluster, servers=servers_with(address.certificate_der, address.mac_public))
+            check_cards(changed, [old])
+            with installing_cards(changed):
+                return commit(cluster, servers=changed.servers)
+        if address is None and old.has_card and not cluster.has_keys(server):
+            raise LocalError(
+                f"server {server} makes its own keys; run there: qunfs card DIR {host}:{port} >FILE, and give "
+                f"--address FILE; or, to make its keys here, give --address {host}:{port}"
+            )
         with _new_keys(cluster, own, old.certificate_der) as fresh:
             certificate_der = new_certificate(fresh, common_name(cluster.identity, Peer("server", server)))
-            block_port = old.block_port if (host, port) == (old.host, old.port) else 0
-            replacement = os.urandom(8) if anew else old.replacement
-            new = Server(server, host, port, certificate_der, new_mac_key(fresh), block_port, replacement)
-            servers = tuple(new if other is old else other for other in cluster.servers)
-            return commit(cluster, servers=with_block_ports(servers) if cluster.replicates_contents else servers)
+            return commit(cluster, servers=servers_with(certificate_der, new_mac_key(fresh)))
 
 
 def overrule(directory: Path | str) -> Cluster:
@@ -229,12 +243,8 @@ def locked(directory: Path | str) -> Iterator[Cluster]:
     """Lock a cluster directory against other changes, and yield its cluster.  Converts OSError to LocalError."""
     cluster = load(directory)
     try:
-        opened = os.open(cluster.directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            fcntl.flock(opened, fcntl.LOCK_EX)
+        with keys.lock_directory(cluster.directory):
             yield load(directory)
-        finally:
-            os.close(opened)
     except OSError as error:
         where = error.filename or cluster.directory
         remedy = "run this as its owner" if isinstance(error, PermissionError) else "free space or repair it"
@@ -268,6 +278,38 @@ def _new_keys(cluster: Cluster, own: Path, pinned_der: bytes | None = None) -> I
         raise
     with contextlib.suppress(OSError):  # If this fails, keys_directory() finds the keys in the staging directory.
         _install_staged_keys(own)
+
+
+@contextlib.contextmanager
+def installing_cards(new: Cluster) -> Iterator[None]:
+    """Stage the waiting keys that ``new`` names, and install them once the ``with`` block has written cluster.toml."""
+    waiting = {card.certificate_der: folder for folder, card in cards.waiting(new.directory).items()}
+    staged = {
+        _stage_card(one, server.index, folder): folder
+        for one in new.sets()
+        for server in one.servers
+        if (folder := waiting.get(server.certificate_der))
+    }
+    yield
+    with contextlib.suppress(OSError):  # If this fails, keys_directory() finds the keys in the staging directory.
+        for own, folder in staged.items():
+            _install_staged_keys(own)
+            cards.discard(folder)
+
+
+def _stage_card(new: Cluster, server: int, folder: Path) -> Path:
+    """Copy a card's waiting keys to a server's staging directory, and return the server's directory."""
+    own = new.server_directory(server)
+    for old in load(new.directory).sets() if (new.directory / FILE_NAME).exists() else ():
+        if old.server_set == new.server_set and keys_directory(own, old.servers[server].certificate_der) != own:
+            _install_staged_keys(own)  # Finish an interrupted key change first.
+    shutil.rmtree(own / FRESH, ignore_errors=True)
+    for directory, mode in ((own.parent, 0o755), (own, 0o700), (own / FRESH, 0o700)):
+        keys.ensure_directory(directory, mode)
+    for name in PRIVATE:
+        keys.write_new(own / FRESH / name, read(folder / name))
+    sync_directory(own / FRESH)
+    return own
 
 
 def _install_staged_keys(own: Path) -> None:

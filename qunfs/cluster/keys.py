@@ -1,11 +1,14 @@
 """Generate private keys, and write private files durably."""
 
+import contextlib
+import fcntl
 import os
 import ssl
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from qunfs.base.paths import creating, give_to_owner, replacing
+from qunfs.base.paths import creating, give_to_owner, replacing, sync_directory
 
 PRIVATE: Final = ("mac.key", "key.pem", "cert.pem")
 """Names of a server's or client's key files.  The certificate marks a set as complete, so it comes last."""
@@ -43,3 +46,22 @@ def replace(path: Path, text: str | bytes, mode: int = 0o600, writer: str = "") 
     with replacing(path, f"draft{writer}") as draft:
         draft.unlink(missing_ok=True)  # A crash may have left one behind.
         write_new(draft, text, mode)
+
+
+def ensure_directory(path: Path, mode: int = 0o700) -> None:
+    """Durably create a directory if it is missing.  If root calls this, the parent's owner gets it."""
+    path.mkdir(mode=mode, exist_ok=True)
+    if not any(path.iterdir()):  # A crash may have come between creating it and changing its owner.
+        give_to_owner(path)
+    sync_directory(path.parent)
+
+
+@contextlib.contextmanager
+def lock_directory(directory: Path) -> Iterator[None]:
+    """Lock a cluster directory against other changes of its keys and cluster.toml.  Raises OSError."""
+    opened = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        fcntl.flock(opened, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(opened)

@@ -38,6 +38,9 @@ ID_MAX: Final = 2**32 - 2
 FRESH: Final = "new"
 """Subdirectory of a server's or client's directory in which new keys are staged until they replace the old ones."""
 
+CARD_NAME: Final = "qunfs card "
+"""Start of the name in a certificate from ``qunfs card``.  A hash of its key follows."""
+
 CONTENTS_KEY: Final = "contents.key"
 """File in each client's directory with the key that encrypts replicated contents."""
 RESERVE_BYTES: Final = 256 << 20
@@ -69,6 +72,11 @@ class Server:
     """Port of the server's block server, or 0 if file contents are not replicated."""
     replacement: bytes = b""
     """Random tag that changes whenever the server is replaced, so that data from before is not accepted as its own."""
+
+    @property
+    def has_card(self) -> bool:
+        """True if the server's keys come from ``qunfs card``, so that only its own machine has the private ones."""
+        return CARD_NAME.encode() in self.certificate_der
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
@@ -302,13 +310,26 @@ class Cluster:
         """Return the host that a server binds to in this process.  Behind NAT, it differs from the public address."""
         return os.environ.get(LISTEN) or self.servers[server].host
 
+    @property
+    def uses_cards(self) -> bool:
+        """True if any server, in either set of a resize, has keys from ``qunfs card``."""
+        return any(server.has_card for one in self.sets() for server in one.servers)
+
+    def has_keys(self, server: int) -> bool:
+        """Return whether this directory has the keys that cluster.toml names for a server."""
+        own, pinned_der = self.server_directory(server), self.servers[server].certificate_der
+        return _holds(keys_directory(own, pinned_der), pinned_der)
+
     def is_here(self, server: int) -> bool:
         """Return whether a server belongs to this machine.
 
         It does if its address is loopback, or if its directory is here and its address may be local. The directory
-        alone is not enough, because the machine that created the cluster has the directories of all servers.
+        alone is not enough, because the machine that created the cluster has the directories of all servers.  A server
+        with a card belongs only to the directory that has its keys.
         """
         has_files, host = self.server_directory(server).is_dir(), self.servers[server].host
+        if self.servers[server].has_card:
+            return self.has_keys(server)
         if is_loopback(host) or not has_files:
             return is_loopback(host)
         listens_on = self.listen_host(server)
@@ -340,6 +361,10 @@ class Cluster:
     def server_tls(self, server: int) -> TlsIdentity:
         """Return a server's TLS identity.  Raises LocalError if its files are missing, not private, or wrong."""
         directory = self.server_directory(server)
+        if self.servers[server].has_card and not os.path.exists(directory):
+            raise LocalError(
+                f"{directory}: server {server}'s keys are only where its card was made; there, run: qunfs accept"
+            )
         return _tls_identity(directory, Peer("server", server), self.servers[server].certificate_der)
 
     def client_tls(self, name: str | None = None) -> TlsIdentity:

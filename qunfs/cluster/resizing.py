@@ -2,11 +2,13 @@
 
 import shutil
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 from qunfs.base.paths import give_to_owner, sync_directory
 from qunfs.cluster import fork_check
-from qunfs.cluster.cluster_creation import check_servers, common_name, free_addresses
+from qunfs.cluster.cards import Card
+from qunfs.cluster.cluster_creation import check_cards, check_servers, common_name, free_addresses
 from qunfs.cluster.config_updates import commit, locked
 from qunfs.cluster.history import next_version
 from qunfs.cluster.keys import new_certificate, new_mac_key
@@ -37,9 +39,12 @@ def addresses_for(cluster: Cluster, quorums: QuorumSystem, given: Sequence[Addre
     if given is None and not all(is_loopback(server.host) for server in cluster.servers):
         raise LocalError(f"this cluster is on several machines: give {quorums.n} addresses with --servers")
     check_servers(quorums, given or ())
-    used = {address for server in cluster.servers for address in server.addresses}
-    for host, port in used.intersection(given or ()):
+    used = {(host.lower(), port) for server in cluster.servers for host, port in server.addresses}
+    for host, port in used.intersection((host.lower(), port) for host, port in given or ()):
         raise LocalError(f"{host}:{port} belongs to a current server; both run for a while, so give another port")
+    # Check the cards now, so that a dry run refuses them too, and no keys are left behind.
+    if new := [one.server(index) for index, one in enumerate(given or ()) if isinstance(one, Card)]:
+        check_cards(replace(cluster, servers=tuple(new)), cluster.servers)
     return given or free_addresses(quorums.n, used)
 
 
@@ -58,7 +63,7 @@ def begin(directory: Path, quorums: QuorumSystem, given: Sequence[Address] | Non
             servers = with_block_ports((*cluster.servers, *servers))[cluster.n :]
         _make_empty_directory(cluster.resize_directory)
         keys = [resize_key(i, name, _new_key(cluster, i, name)) for i, name in enumerate(KEY_NAMES, FIRST_KEY)]
-        for folder in (cluster.resize_directory, cluster.directory / "servers"):
+        for folder in filter(Path.exists, (cluster.resize_directory, cluster.directory / "servers")):
             sync_directory(folder)
         old = ServerSet(cluster.server_set, cluster.quorums, cluster.servers)
         return commit(cluster, resize=Resize(old, ServerSet(number, quorums, servers), *keys))
@@ -76,6 +81,8 @@ def end(directory: Path, *, switch: bool) -> Cluster:
 
 def _new_server(cluster: Cluster, number: int, index: int, address: Address) -> Server:
     """Create a new server's directory with its keys, and copy a local old server's user-defined types into it."""
+    if isinstance(address, Card):
+        return address.server(index)
     own = _make_empty_directory(cluster.directory / "servers" / label_of(number, index))
     certificate_der = new_certificate(own, common_name(cluster.identity, Peer("server", index)))
     server = Server(index, *address, certificate_der, new_mac_key(own))

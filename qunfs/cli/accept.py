@@ -1,0 +1,81 @@
+"""``qunfs accept``: review and install a cluster.toml from another machine."""
+
+import shlex
+import sys
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from qunfs.cli.config_changes import RECONNECT_SECONDS, take_over
+from qunfs.cli.options import ClusterDirectory
+from qunfs.cli.output import say
+from qunfs.protocol.model.errors import LocalError
+
+
+def accept(
+    directory: ClusterDirectory,
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="The new cluster.toml; - is standard input.")],
+    yes: Annotated[bool, typer.Option("--yes", help="Install it without asking; required with -.")] = False,
+) -> None:
+    """Review a new cluster.toml, and install it.
+
+    This lists every change, prints a hash to compare with the sender and the other operators, and asks.  It then
+    installs the file, and the keys from "qunfs card" that it names.  An older file, a fork, and the file of another
+    cluster are refused.  If the command is interrupted, run it again.
+
+    Running replicas reload the file, or restart if their address changes.  Those that it removes are stopped.  Mounts
+    notice the change by themselves.
+
+    \b
+    Example:
+      qunfs accept c cluster.toml
+
+    Exit codes: 0 installed, 1 refused, declined or not reloaded (one line says why), 2 wrong usage.
+    """
+    from qunfs.admin.membership_changes import moved_here, stop_removed
+    from qunfs.admin.servers import start
+    from qunfs.admin.upgrade import RollingRestart
+    from qunfs.cluster import accepting, fork_check
+
+    if file == Path("-") and not yes:
+        raise typer.BadParameter("standard input cannot hold both the file and your answer; give --yes, or a file")
+    try:
+        review = accepting.review(directory, _read(file), file)
+    except LocalError as error:
+        raise LocalError(_escaped(str(error))) from error
+    say("\n".join(map(_escaped, review.lines)))
+    say(f"compare with the sender and the other operators: SHA-256 {accepting.file_hash(review.content)}")
+    if not yes:
+        print("Install it? [y/N] ", end="", file=sys.stderr, flush=True)
+        if sys.stdin.buffer.readline(80).strip().lower() not in (b"y", b"yes"):
+            raise LocalError("nothing installed; answer y, or give --yes")
+    cluster = accepting.install(review)
+    say(f"installed version {cluster.version} of cluster.toml")
+    stop_removed(cluster, review.earlier)
+    for one in cluster.sets():
+        for server in moved_here(one, review.earlier):
+            # Do not wait for the other servers, whose operators may accept the file later.
+            start(one, [server], RollingRestart(one, None, 0.0, say, say).stop(server), lambda _: None, say)
+        running = take_over(one, RECONNECT_SECONDS)
+        if any(one.has_keys(server) and server not in running for server in range(one.n)):
+            say(f"next: qunfs up {shlex.quote(str(directory))}")
+    fork_check.remember(cluster)
+
+
+def _read(file: Path) -> bytes:
+    from qunfs.cluster.file import FILE_BYTES_MAX
+
+    try:
+        with sys.stdin.buffer if file == Path("-") else file.open("rb") as opened:
+            content = opened.read(FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise LocalError(f"{file}: {error.strerror}; give the cluster.toml that you were sent") from error
+    if len(content) > FILE_BYTES_MAX:
+        raise LocalError(f"{file}: larger than {FILE_BYTES_MAX >> 20} MiB; give the cluster.toml that you were sent")
+    return content
+
+
+def _escaped(line: str) -> str:
+    """Escape control characters, with which a file could hide some of its changes on a terminal."""
+    return "".join(c if c.isprintable() else repr(c)[1:-1] for c in line)

@@ -1,0 +1,37 @@
+"""``qunfs card``: create a server's keys on its own machine."""
+
+import shlex
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from qunfs.cli.init import parse_address
+from qunfs.cli.output import say
+
+
+def card(
+    directory: Annotated[Path, typer.Argument(metavar="DIR", help="This machine's cluster directory; may be new.")],
+    address: Annotated[str, typer.Argument(metavar="HOST:PORT", help="Where others will reach the server.")],
+) -> None:
+    """Create a server's keys, and print their public part.
+
+    The output is a card.  It holds no secret and can be sent by e-mail.  A card's file can take the place of an address
+    in init, server replace, server rotate and resize.
+
+    The private keys wait in DIR/cards until "qunfs accept" installs a cluster.toml that names them.  Until then, the
+    same address gives the same card.
+
+    \b
+    Example:
+      qunfs card c a.example:9000 >a.card
+
+    Exit codes: 0 printed, 1 not created (one line says why), 2 wrong usage.
+    """
+    from qunfs.cluster import cards
+    from qunfs.cluster.cluster_creation import check_address
+
+    host, port = parse_address("address", address)
+    check_address(host, port)
+    print(cards.create(directory, host, port).text(), end="", flush=True)
+    say(f"send this card to whoever writes cluster.toml; then: qunfs accept {shlex.quote(str(directory))} FILE")

@@ -1,0 +1,114 @@
+"""Review and install a cluster.toml that was written on another machine."""
+
+import hashlib
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+from qunfs.base.paths import absolute, sync_directory
+from qunfs.cluster import cards, config_diff, fork_check, keys
+from qunfs.cluster.config_updates import installing_cards
+from qunfs.cluster.file import load, parse, read
+from qunfs.cluster.history import follows, is_altered, link_of
+from qunfs.cluster.lenient_toml import decoded
+from qunfs.cluster.model import FILE_NAME, Cluster
+from qunfs.protocol.model.errors import LocalError
+
+_REMEDY = "ask the sender for the right file"
+
+
+@dataclass(frozen=True)
+class Review:
+    """A checked file, the earlier versions that this machine has, and the lines to show to its operator."""
+
+    content: bytes
+    source: Path
+    new: Cluster
+    earlier: list[Cluster]
+    lines: list[str]
+
+
+def file_hash(content: bytes) -> str:
+    """Return the SHA-256 of a cluster.toml as UTF-8 with Unix line ends, which e-mail may have converted."""
+    return hashlib.sha256(decoded(content).encode()).hexdigest()
+
+
+def review(directory: Path, content: bytes, source: Path) -> Review:
+    """Check the bytes read from ``source`` against a cluster directory, without changing it.  Raises LocalError."""
+    from qunfs.cluster.public_keys import require_distinct
+
+    new = replace(parse(source, content), directory=absolute(directory))
+    if is_altered(new):
+        raise LocalError(f"{source}: was cut short, or edited without incrementing its version; {_REMEDY}")
+    paths = [new.directory / name for name in (FILE_NAME, fork_check.TAKEN)]
+    current = [parse(path, read(path)) for path in paths if path.exists()]
+    earlier = [*current, *fork_check.others(new).values()]
+    for old in earlier:
+        if reason := _conflict(old, new):
+            raise LocalError(f"{source}: {reason}; {_REMEDY}")
+    require_distinct(new, _REMEDY)
+    roles = _own_servers(new)
+    if not (current or roles or new.client_directory(new.client().name).is_dir()):
+        raise LocalError(f"{source}: names no keys in {directory}; use the directory of qunfs card, or {_REMEDY}")
+    lines = [] if current else ["this first file", *(f"  {one}" for one in config_diff.summary(new))]
+    for version, changes in dict.fromkeys((old.version, tuple(config_diff.changes(old, new))) for old in current):
+        lines += [f"against version {version}, this file", *(f"  {one}" for one in changes or ["changes no setting"])]
+    lines += [
+        f"server {one.label(server)} can no longer run with this machine's keys, and will be stopped"
+        for old in current[:1]
+        for one in old.sets()
+        for server in range(one.n)
+        if one.has_keys(server) and one.label(server) not in roles
+    ]
+    return Review(content, source, new, earlier, [*lines, *roles.values(), *new.times.warnings()])
+
+
+def _conflict(old: Cluster, new: Cluster) -> str | None:
+    """Return the reason why ``new`` cannot succeed ``old``, if there is one."""
+    if new.identity != old.identity:
+        return "belongs to another cluster"
+    if new.version < old.version:
+        return f"version {new.version} is older than this machine's version {old.version}"
+    if not follows(new, old) or (new.version == old.version and link_of(new) != link_of(old)):
+        return f"is a fork: its version {new.version} was not made from this machine's version {old.version}"
+    quorums = {one.server_set: one.quorums for one in old.sets()}
+    if new.genesis != old.genesis or any(quorums.get(one.server_set, one.quorums) != one.quorums for one in new.sets()):
+        return "changes the root directory's genesis, or the quorums without a resize"
+    if old.replicates_contents and new.key_fingerprint != old.key_fingerprint:
+        return "turns off replicated contents or changes their key"
+    return None
+
+
+def _own_servers(cluster: Cluster) -> dict[str, str]:
+    """Describe the servers whose private keys are here, by label.  Raises LocalError if a MAC key was swapped."""
+    waiting = {card.certificate_der: card for card in cards.waiting(cluster.directory).values()}
+    found = {}
+    for one in cluster.sets():
+        for server in one.servers:
+            label, card = one.label(server.index), waiting.get(server.certificate_der)
+            if card is None:
+                if not one.has_keys(server.index):
+                    continue
+                one.pair_keys(server.index)
+            elif card.mac_public != server.mac_public:
+                raise LocalError(f"server {label} has this machine's certificate, but another MAC key; {_REMEDY}")
+            found[label] = f"this machine has the keys of server {label} at {server.host}:{server.port}"
+    return found
+
+
+def install(reviewed: Review) -> Cluster:
+    """Install the reviewed bytes and the waiting keys that they name.  After a failure, this can be repeated."""
+    directory = reviewed.new.directory
+    path = directory / FILE_NAME
+    try:
+        with keys.lock_directory(directory):
+            if review(directory, reviewed.content, reviewed.source).lines != reviewed.lines:
+                raise LocalError(f"nothing installed: {directory} changed during the review; run this again")
+            mode = path.stat().st_mode & 0o777 if path.exists() else 0o644
+            with installing_cards(reviewed.new):
+                if path.exists() and (saved := read(path)) != reviewed.content:
+                    keys.replace(path.with_name(f"{FILE_NAME}.old"), saved, mode)
+                keys.replace(path, reviewed.content, mode)
+                sync_directory(directory)
+            return load(directory)
+    except OSError as error:
+        raise LocalError(f"{error.filename or path}: {error.strerror}; correct that, and run this again") from error

@@ -1,0 +1,106 @@
+"""Create the certificates of cards, and check public keys that come from other people.
+
+OpenSSL looks up trusted certificates by name, so one with another server's name makes that server unreachable.  A
+card's certificate is therefore named after its key.  Import this module late, because its imports are slow.
+"""
+
+import hashlib
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
+
+from qunfs.cluster.keys import write_new
+from qunfs.cluster.model import CARD_NAME, Client, Cluster, Server
+from qunfs.protocol.model.errors import LocalError
+
+_PROBE: Final = X25519PrivateKey.generate()
+_MALFORMED: Final = (ValueError, TypeError, KeyError, UnsupportedAlgorithm, x509.InvalidVersion)
+
+
+def _card_certificate(key: Ed25519PublicKey, signer: Ed25519PrivateKey) -> x509.Certificate:
+    """Return a key's certificate.  Its fields are part of the card format, so they must not change."""
+    name = x509.Name.from_rfc4514_string(f"CN={CARD_NAME}{hashlib.sha256(key.public_bytes_raw()).hexdigest()[:48]}")
+    builder = x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key).serial_number(1)
+    builder = builder.not_valid_before(datetime(2000, 1, 1, tzinfo=UTC))
+    builder = builder.not_valid_after(datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC))
+    return builder.add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True).sign(signer, None)
+
+
+def new_card_certificate(directory: Path) -> bytes:
+    """Write a new key and a certificate named after it to a private directory, and return the certificate as DER."""
+    key = Ed25519PrivateKey.generate()
+    certificate = _card_certificate(key.public_key(), key)
+    write_new(directory / "key.pem", key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    write_new(directory / "cert.pem", certificate.public_bytes(Encoding.PEM))
+    return certificate.public_bytes(Encoding.DER)
+
+
+def check_card_certificate(der: bytes) -> None:
+    """Raise ValueError unless a certificate is exactly what :func:`new_card_certificate` creates for its key."""
+    try:
+        certificate = x509.load_der_x509_certificate(der)
+        certificate.verify_directly_issued_by(certificate)
+        key = certificate.public_key()
+    except (*_MALFORMED, InvalidSignature) as error:
+        raise ValueError("its certificate is malformed, or not signed with its own key") from error
+    # Only the signature, in the last 64 bytes, depends on the signer.
+    expected = _card_certificate(key, Ed25519PrivateKey.generate()) if isinstance(key, Ed25519PublicKey) else None
+    if expected is None or expected.public_bytes(Encoding.DER)[:-64] != der[:-64]:
+        raise ValueError("its certificate is not named after its key, or has other fields than a card's")
+
+
+def mac_identity(mac_public: bytes) -> bytes:
+    """Try a MAC key, and return a value that is equal for all encodings of that key.  Raises ValueError."""
+    try:
+        return _PROBE.exchange(X25519PublicKey.from_public_bytes(mac_public))
+    except ValueError as error:
+        raise ValueError("its MAC key is not a usable X25519 key") from error
+
+
+def require_distinct(cluster: Cluster, remedy: str, replaced: Sequence[Server] = ()) -> None:
+    """Raise LocalError if keys are unusable, or two members share a key, a certificate's name or an address.
+
+    The keys of the ``replaced`` servers must not be in use either.
+    """
+    sets, owners = cluster.sets(), dict[tuple[str, object], str]()
+
+    def add(who: str, member: Server | Client, used_in: Sequence[Cluster]) -> None:
+        try:
+            values = _unique_values(member, used_in)
+        except _MALFORMED as error:
+            raise LocalError(f"{who} has unusable keys: {error}; {remedy}") from error
+        for value in values:
+            if value in owners:
+                raise LocalError(f"{who} has the same {value[0]} as {owners[value]}; {remedy}")
+            owners[value] = who
+
+    for server in replaced:
+        add(f"the present server {server.index}", server, ())
+    for client in (*cluster.clients, *(cluster.resize.keys if cluster.resize else ())):
+        add(f"client {client.name}", client, sets)
+    for one in sets:
+        for server in one.servers:
+            add(f"{'new ' * one.is_new_set}server {server.index} ({server.host}:{server.port})", server, [one])
+
+
+def _unique_values(member: Server | Client, used_in: Sequence[Cluster]) -> list[tuple[str, object]]:
+    """Return what no other member may have, as (description, value) pairs."""
+    certificate = x509.load_der_x509_certificate(member.certificate_der)
+    key = certificate.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
+    # OpenSSL ignores case and spacing in names.  Each server set has its own trust store, so sets may share names.
+    name = frozenset("".join(str(part.value).lower().split()) for part in certificate.subject)
+    values: list[tuple[str, object]] = [("certificate", member.certificate_der), ("key", key)]
+    values += [("certificate name", (one.server_set, name)) for one in used_in]
+    if isinstance(member, Server):
+        if member.has_card:
+            check_card_certificate(member.certificate_der)
+        values.append(("MAC key", mac_identity(member.mac_public)))
+        values += [("address", (host.lower(), port)) for host, port in member.addresses if used_in]
+    return values

@@ -1,0 +1,90 @@
+"""Clusters whose servers create their own keys, each in its own directory, with real commands."""
+
+import hashlib
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from qunfs.admin.servers import running_here
+from qunfs.cluster import load
+from qunfs.cluster.cluster_creation import free_addresses
+from tests.support.programs import done, eventually, qunfs, said
+
+FILE = Path("admin/cluster.toml")
+
+
+@pytest.fixture(autouse=True)
+def in_own_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    monkeypatch.chdir(tmp_path)
+    yield
+    for run in tmp_path.glob("*/run"):
+        qunfs("down", run.parent)
+
+
+def card(machine: str, address: tuple[str, int]) -> str:
+    Path(f"{machine}.card").write_text(done("card", machine, f"{address[0]}:{address[1]}"))
+    return f"{machine}.card"
+
+
+def distribute(told: str, machines: str) -> None:
+    """Accept the file on each machine, and check that all see the hash in the admin's output ``told``."""
+    digest = hashlib.sha256(FILE.read_bytes()).hexdigest()
+    assert digest in told
+    assert "--server " not in told or "bundle" not in told
+    for machine in machines:
+        if "next: qunfs up" in (shown := said("accept", machine, FILE, "--yes")):
+            done("up", machine)
+        assert digest in shown
+
+
+def await_health(directory: str = "admin") -> None:
+    eventually(lambda: qunfs("status", directory, "--check"), lambda ended: ended.returncode == 0)
+
+
+def test_servers_are_rotated_and_replaced_by_card() -> None:
+    addresses = free_addresses(6)
+    servers = ",".join(map(card, "abcd", addresses))
+    distribute(said("init", "admin", "-b", 0, "-t", 1, "--servers", servers), "abcd")
+    await_health()
+    await_health("a")
+    assert "qunfs accept" in said("up", "admin", code=1)
+    assert "qunfs card" in said("server", "rotate", "admin", 0, code=1)
+    assert "same certificate" in said("server", "rotate", "admin", 0, "--address", "a.card", code=1)
+    for command, machine, place in (("rotate", "a", 0), ("replace", "a", 0), ("replace", "a", 4), ("replace", "e", 5)):
+        told = said("server", command, "admin", 0, "--address", card(machine, addresses[place]))
+        distribute(told, "bcda" if machine == "a" else "bcdae")
+        await_health()
+    assert not running_here(load("a"))
+    assert not Path("admin/servers").exists()
+
+
+@pytest.mark.parametrize("machine", ["a", "b"])
+def test_resize_by_card(machine: str) -> None:
+    first, second = free_addresses(2)
+    distribute(said("init", "admin", "-b", 0, "--contents", "replicated", "--servers", card("a", first)), "a")
+    old = load("a")
+    distribute(said("resize", "admin", "--servers", card(machine, second), code=3), f"{machine}a")
+    distribute(said("resize", "admin"), f"{machine}a")
+    await_health()
+    assert not running_here(old)
+    assert not Path("admin/servers").exists()
+
+
+def test_accept_asks_and_installs_the_bytes_on_a_client_machine() -> None:
+    done("init", "admin", "-b", 0)
+    (own := Path("x/cluster.toml")).parent.mkdir()
+    own.write_bytes(before := FILE.read_bytes())
+    done("client", "add", "admin", "ann")
+    for answer in ("", "\n", "n\n"):
+        ended = qunfs("accept", "x", FILE, input=answer)
+        assert (ended.returncode, own.read_bytes()) == (1, before)
+        assert "lets in client ann with index 5, rights rw" in ended.stderr
+    assert qunfs("accept", "x", FILE, input="y\n").returncode == 0
+    text = '"\\u001b[2J" = 1 # a remark\n' + FILE.read_text()
+    assert qunfs("accept", "x", "-", input=text).returncode == 2
+    for sent, code in ((text + '[times]\ngc_every = "\\u001b[2J"\n', 1), (text, 0)):
+        ended = qunfs("accept", "x", "-", "--yes", input=sent)
+        assert ended.returncode == code
+        assert "\x1b" not in ended.stderr
+    assert own.read_text() == text
