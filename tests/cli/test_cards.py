@@ -1,6 +1,7 @@
 """Clusters whose servers create their own keys, each in its own directory, with real commands."""
 
 import hashlib
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -31,15 +32,15 @@ def distribute(told: str, machines: str) -> None:
     """Accept the file on each machine, and check that all see the hash in the admin's output ``told``."""
     digest = hashlib.sha256(FILE.read_bytes()).hexdigest()
     assert digest in told
-    assert "--server " not in told or "bundle" not in told
+    assert not re.search("bundle .*-server", told)
     for machine in machines:
         if "next: qunfs up" in (shown := said("accept", machine, FILE, "--yes")):
             done("up", machine)
         assert digest in shown
 
 
-def await_health(directory: str = "admin") -> None:
-    eventually(lambda: qunfs("status", directory, "--check"), lambda ended: ended.returncode == 0)
+def await_health() -> None:
+    eventually(lambda: qunfs("status", "admin", "--check"), lambda ended: ended.returncode == 0)
 
 
 def test_servers_are_rotated_and_replaced_by_card() -> None:
@@ -47,7 +48,7 @@ def test_servers_are_rotated_and_replaced_by_card() -> None:
     servers = ",".join(map(card, "abcd", addresses))
     distribute(said("init", "admin", "-b", 0, "-t", 1, "--servers", servers), "abcd")
     await_health()
-    await_health("a")
+    assert "4 of 4 replicas answer" in done("status", "a")
     assert "qunfs accept" in said("up", "admin", code=1)
     assert "qunfs card" in said("server", "rotate", "admin", 0, code=1)
     assert "same certificate" in said("server", "rotate", "admin", 0, "--address", "a.card", code=1)
