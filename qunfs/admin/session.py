@@ -13,7 +13,6 @@ from qunfs.driver.client import QuClient, open_client
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects import REGISTRY
-from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
@@ -72,7 +71,7 @@ async def read_root(
     async with trio.open_nursery() as nursery:
         nursery.start_soon(give_up)
         try:
-            return (await service.getattr(who, ROOT)).status
+            return (await service.getattr(who, service.root)).status
         finally:
             nursery.cancel_scope.cancel()
 

@@ -118,20 +118,26 @@ def add(
     squash: Annotated[Squash, typer.Option(help="root: it may not act for user or group 0.")] = Squash.NONE,
     uids: Annotated[str | None, typer.Option(metavar="LOW-HIGH", help="Users it may act for; all by default.")] = None,
     gids: Annotated[str | None, typer.Option(metavar="LOW-HIGH", help="Groups it may act for; all by default.")] = None,
+    volume: Annotated[str | None, typer.Option(metavar="/PATH", help="Confine it to this directory.")] = None,
 ) -> None:
     """Add a client.
 
     Its keys are created in DIR/clients/NAME.  It can mount as soon as the replicas use the new cluster.toml.
 
+    With --volume, the replicas confine the client to a directory, which is created if necessary.  An existing directory
+    must be empty, or already be a volume.  The cluster must be running.
+
     \b
     Example:
       qunfs client add c carol
+      qunfs client add c ann --volume /teams/ann
       qunfs client add c guest --rights ro --squash root --uids 1000-1999
 
     Exit codes: 0 added, 1 not added, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
     from qunfs.admin.membership_changes import require_newest
-    from qunfs.cluster import config_updates
+    from qunfs.admin.volumes import make_volume
+    from qunfs.cluster import config_updates, load
 
     directory, name = directory_and(first, second)
     allowed = {"rights": rights.value, "squash": squash.value}
@@ -141,7 +147,8 @@ def add(
         if text is not None
     }
     require_newest(directory)
-    cluster = config_updates.add_client(directory, name, **allowed, **ranges)
+    top = 0 if volume is None else make_volume(load(directory), volume, say)
+    cluster = config_updates.add_client(directory, name, **allowed, **ranges, volume=top)
     _apply_change(cluster, f"client {name} is added")
     where = shlex.quote(str(directory))
     say(f"next: qunfs mount {where} M --client {name}; for another machine: qunfs bundle {where} --client {name}")

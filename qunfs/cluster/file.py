@@ -254,6 +254,7 @@ def _load_clients(top: ConfigTable) -> tuple[Client, ...]:
             uids=table.id_range("uids"),
             gids=table.id_range("gids"),
             quota_bytes=table.size("quota_bytes", BYTES_MAX) if table.has("quota_bytes") else None,
+            volume=table.integer("volume", 1 << 62, (1 << 63) - 1) if table.has("volume") else 0,
         )
         if any(client.name == other.name or client.index == other.index for other in clients):
             raise table.error("name", "unique among the clients, as must its index")
@@ -300,6 +301,7 @@ def text_of(cluster: Cluster) -> str:
             f"uids = {list(client.uids)}",
             f"gids = {list(client.gids)}",
             *([] if client.quota_bytes is None else [f"quota_bytes = {client.quota_bytes}"]),
+            *([f"volume = {client.volume}"] if client.volume else []),
             _toml_certificate(client.certificate_der),
         ]
     return "\n".join([*lines, *_resize_lines(cluster.resize)]) + "\n"

@@ -30,6 +30,7 @@ def link_of(cluster: Cluster) -> Link:
     ]
     clients = [
         [one.index, one.name, one.certificate_der.hex(), one.rights, one.squash, one.uids, one.gids, one.quota_bytes]
+        + ([one.volume] if one.volume else [])
         for one in sorted(cluster.clients, key=lambda client: client.index)
     ]
     times = [changed for changed in (cluster.times.changed(), cluster.snapshots.changed()) if changed]

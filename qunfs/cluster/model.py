@@ -102,15 +102,18 @@ class Client:
     """Maximum bytes of replicated contents that the client may store, not counting redundant copies."""
     moves: bool = False
     """True only for the pseudo-clients with which ``qunfs resize`` moves the cluster to new servers."""
+    volume: int = 0
+    """Id of the top directory of the volume to which the client is confined, or 0."""
 
     @property
     def granted(self) -> admission.Rights:
         """The client's rights in the form that replicas use for admission checks."""
-        return admission.Rights(self.rights == "rw", admission.Squash(self.squash), self.uids, self.gids, self.moves)
+        writes, squash = self.rights == "rw", admission.Squash(self.squash)
+        return admission.Rights(writes, squash, self.uids, self.gids, self.moves, self.volume, self.quota_bytes)
 
     @property
     def may_act_for_root(self) -> bool:
-        """True if the client may act as root, and so can read every file."""
+        """True if the client may act as root outside any volume, and so can read every file."""
         return admission.may_act_for_root(self.granted)
 
 

@@ -33,7 +33,7 @@ KEYS: Final = {
     "times": TIME_KEYS,
     "snapshots": ("schedule", "drops"),
     "server": ("index", "host", "port", "block_port", "mac_public", "certificate", "replacement"),
-    "client": ("index", "name", "rights", "squash", "uids", "gids", "quota_bytes", "certificate"),
+    "client": ("index", "name", "rights", "squash", "uids", "gids", "quota_bytes", "volume", "certificate"),
     "resize": ("server_set", "b", "t", "server", "key"),
     "key": ("index", "certificate"),
 }

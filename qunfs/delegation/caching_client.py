@@ -33,6 +33,7 @@ from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.protocol_numbers import version_in
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.execution import Execution, run_method, run_query
+from qunfs.protocol.replica.growth_limit import ALLOWANCE_MIN
 from qunfs.protocol.store.interface import Overlay
 
 BACKLOG_MAX: Final = 512
@@ -199,7 +200,7 @@ class CachingClient(Client):
         run = run_method(method, member, views)
         if run.code is Code.FAILED:
             return run.answer
-        if run.code is not Code.OK:
+        if run.code is not Code.OK or _is_large_in_volume(call, views[call.home]):
             return None
         entry = Entry(with_stake(member), call.fresh, run.answer, self._now)
         entry.before = None if call.method == COMMIT else row
@@ -235,6 +236,17 @@ def _needs_replicas(call: Call) -> bool:
     clients at once.
     """
     return call.method.startswith(ONCE) or call.method.startswith(LOCK) or call.method == NOTE
+
+
+def _is_large_in_volume(call: Call, home: Overlay) -> bool:
+    """Return whether a full queue of such updates could exceed the reserve of a confined client's growth limit.
+
+    The queue would then be stuck, and with it the removals that could free space.
+    """
+    if len(call.argument) <= ALLOWANCE_MIN // 2 // BACKLOG_MAX:
+        return False
+    row = home.get(ATTRIBUTES_ROW)
+    return row is not None and unpack_attributes(row).volume != 0
 
 
 def _names_blocks(call: Call) -> bool:

@@ -68,6 +68,11 @@ class QuClient(ClientNetworkDriver[Client]):
         log.warning("a mount of client %s %s; going ahead without any changes that it has queued", name, why)
 
     @property
+    def volume(self) -> int:
+        """Id of the top directory of the volume to which the client is confined, or 0."""
+        return self._principal.volume
+
+    @property
     def index(self) -> int:
         """The client's number in the cluster."""
         return self._principal.index

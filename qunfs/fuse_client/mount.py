@@ -27,7 +27,6 @@ from qunfs.host.fuse_checks import DEVICE as DEVICE
 from qunfs.host.processes import followed, raise_descriptor_limit
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ftype3, nfsstat3
-from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.lock_coherence import running_locker, seat_of_mount
@@ -168,7 +167,7 @@ async def serve(
 
 async def find_top(service: MetadataService, subdir: str) -> int:
     """Return the object id of the directory that ``-o subdir`` names.  Raises LocalError."""
-    obj, path, own = ROOT, "", CredentialCache().of_process(os.getpid(), os.getuid(), os.getgid())
+    obj, path, own = service.root, "", CredentialCache().of_process(os.getpid(), os.getuid(), os.getgid())
     for name in (part for part in subdir.split("/") if part not in ("", ".")):
         found, path = await service.lookup(own, obj, os.fsencode(name)), f"{path}/{name}"
         if found.obj_attributes is None:

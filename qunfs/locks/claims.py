@@ -146,7 +146,7 @@ class ClaimClient:
         view = await send(who)
         with contextlib.suppress(OperationRefused):  # This client may lack the right to act as the owner or as root.
             if view.status is nfsstat3.NFS3ERR_ACCES:
-                view = await send(Credentials(*ACCESS.unpack(view.access)[:2]))
+                view = await send(Credentials(*ACCESS.unpack_from(view.access)[:2]))
             if view.status is nfsstat3.NFS3ERR_ACCES:
                 view = await send(Credentials(0, 0))
         return view

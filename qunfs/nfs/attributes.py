@@ -16,7 +16,9 @@ from qunfs.nfs.types import (
     sattr3,
 )
 from qunfs.objects.codes import XATTR_BYTES_MAX, XATTR_NAME_MAX
+from qunfs.objects.volumes import MAKE
 from qunfs.protocol.model.operation import Credentials
+from qunfs.protocol.model.protocol_numbers import SHARING
 
 _XATTR_NAME_END: Final = XATTR_NAME_MAX + 1
 _XATTR_BYTES_END: Final = XATTR_BYTES_MAX + 1
@@ -40,6 +42,11 @@ class AttributeProcedures(Procedures):
         argument = (changes_of(new_attributes), guard)
         reply = await self._update(cred, "attr.setattr", (object,), argument, home=object, time=new_attributes.when)
         return SETATTR3res(reply.status, reply.wcc(object))
+
+    async def make_volume(self, cred: Credentials, dir: nfs_fh3) -> SETATTR3res:
+        """Turn an empty directory into a volume.  The cluster must have finished its upgrade to protocol 14."""
+        reply = await self._update(cred, MAKE, (dir,), None, home=dir, version=SHARING)
+        return SETATTR3res(reply.status, reply.wcc(dir))
 
     async def access(self, cred: Credentials, object: nfs_fh3, access: int) -> ACCESS3res:
         """Run ACCESS (RFC 1813, section 3.3.4)."""

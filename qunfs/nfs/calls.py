@@ -10,11 +10,11 @@ from typing import Any, Final, Self
 from msgpack import unpackb
 
 from qunfs.nfs.name_cache_waits import NameCacheWaits
-from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
+from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data, with_extension
 from qunfs.objects import receipts
 from qunfs.objects.codes import HOLE_BYTES
 from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id, new_private_id, type_of
-from qunfs.objects.state import ATTRIBUTES, HOLES_AT, blocks_in
+from qunfs.objects.state import ATTRIBUTES, HOLES_AT, blocks_in, split_row, unpack_extension
 from qunfs.protocol.model.errors import NoRoom
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Answer, Call, Credentials, QueryUpdate
@@ -95,6 +95,7 @@ def parse_answer(value: bytes) -> Reply:
 
 def fattr3_of(obj: int, row: bytes) -> fattr3:
     """Convert an attribute row to fattr3.  It is unpacked inline, because this runs once or twice for each answer."""
+    row, extension = split_row(row)
     numbers = ATTRIBUTES.unpack_from(row)
     type_, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, generation = numbers
     store, rdev = row[ATTRIBUTES.size : HOLES_AT], (major, minor)
@@ -103,7 +104,8 @@ def fattr3_of(obj: int, row: bytes) -> fattr3:
     if len(row) > HOLES_AT:
         used = (blocks_in(size) - int.from_bytes(row[HOLES_AT:], "big")) * HOLE_BYTES
     fields = kind, mode, nlink, uid, gid, size, used, rdev, ROOT, obj, atime, mtime, ctime, store, generation
-    return new_tuple(fattr3, fields)
+    attributes: fattr3 = new_tuple(fattr3, fields)
+    return with_extension(attributes, unpack_extension(extension)) if extension else attributes
 
 
 def changes_of(attributes: sattr3) -> tuple[object, ...]:
@@ -160,6 +162,8 @@ class Procedures:
         """
         self._spreads = spreads
         self._core, self._randbits = core, randbits
+        self.root: int = getattr(core, "volume", 0) or ROOT
+        """The highest directory that this client can reach: the top of its volume if it is confined."""
         self._servers: Callable[[], int] = getattr(core, "server_count", lambda: n)
         """Function that returns the current number of servers, which a resize can change."""
         self._client: int | None = getattr(core, "index", None)
@@ -248,7 +252,7 @@ class Procedures:
         Sharing a quorum saves replicas from fetching objects from each other.  But the root and directories with many
         subdirectories must spread the load over all servers.
         """
-        return parent != ROOT and not (self._spreads and parent in self._full)
+        return parent != self.root and not (self._spreads and parent in self._full)
 
     def _saw_directory(self, obj: int, seen: fattr3 | None) -> None:
         """Record whether a directory has NEAR_MAX subdirectories or more, judging by its link count."""
@@ -288,6 +292,7 @@ class Procedures:
         more: tuple[int, ...] = (),
         time: int = 0,
         nonce: bytes = b"",
+        version: int = 1,
     ) -> Reply:
         """Run an update on ``objects``, after validating their ids.
 
@@ -307,7 +312,9 @@ class Procedures:
             packed = _pack(argument)
         except Unsendable as error:
             return Reply(error.status)
-        call = Call(method, named, packed, cred, home=home, fresh=frozenset(fresh), time=time, nonce=nonce)
+        call = Call(
+            method, named, packed, cred, home=home, fresh=frozenset(fresh), time=time, nonce=nonce, version=version
+        )
         try:
             reply = parse_answer(await self._core.update(call))
         except NoRoom:

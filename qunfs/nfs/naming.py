@@ -59,6 +59,8 @@ class NamingProcedures(Procedures):
 
     async def lookup(self, cred: Credentials, dir: nfs_fh3, name: bytes) -> LOOKUP3res:
         """Run LOOKUP (RFC 1813, section 3.3.3).  The name may be ``.`` or ``..``."""
+        if name == b".." and dir == self.root:
+            name = b"."
         missing: list[int] = []
         for _ in range(ATTEMPTS):
             reply, child = await self._lookup(cred, dir, name)

@@ -175,7 +175,7 @@ class RenameProcedures(Procedures):
         seen = dict(zip(way, replies, strict=True))
         at = parent
         for _ in range(_DEPTH_MAX):
-            if at in (obj, ROOT):
+            if at in (obj, self.root):
                 return Reply(nfsstat3.NFS3_OK, at == obj)
             reply = seen.get(at) or await self._query(cred, "dir.parent", at)
             if not reply.ok:  # A missing ancestor means that the tree changed during the walk.

@@ -5,12 +5,12 @@ Structures are named tuples, because each operation creates several, and no immu
 """
 
 from enum import Enum, IntEnum
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from qunfs.objects.codes import HOLE_BYTES, REPLICATED
 from qunfs.objects.codes import ftype3 as ftype3
 from qunfs.objects.codes import nfsstat3 as nfsstat3
-from qunfs.objects.state import blocks_in
+from qunfs.objects.state import NO_EXTENSION, Extension, blocks_in
 
 nfs_fh3: TypeAlias = int
 
@@ -77,6 +77,11 @@ class fattr3(NamedTuple):
     """Counter that increases when the contents move to another store.  Contents of an older generation are invalid."""
 
     @property
+    def extension(self) -> Extension:
+        """The object's volume and ACLs.  They are not fields, because programs unpack this tuple."""
+        return NO_EXTENSION
+
+    @property
     def holes(self) -> int:
         """Number of blocks of a sparse replicated file that take no space, according to the replicas."""
         is_sparse = self.store == REPLICATED and self.used < self.size
@@ -91,6 +96,26 @@ class fattr3(NamedTuple):
     def pause_ms(self) -> int:
         """The pause in milliseconds that one writer of this file has requested from the other writers."""
         return self.rdev[1] if self.type is ftype3.NF3REG else 0
+
+
+class _ExtendedAttributes(fattr3):
+    """The attributes of an object that lies in a volume or has an ACL."""
+
+    _extension: Extension
+
+    @property
+    def extension(self) -> Extension:
+        return self._extension
+
+    def _replace(self, **changes: Any) -> Any:
+        return with_extension(super()._replace(**changes), self._extension)
+
+
+def with_extension(attributes: fattr3, extension: Extension) -> fattr3:
+    """Return a copy of the attributes with this volume and these ACLs, which ``_replace`` then preserves."""
+    extended = _ExtendedAttributes(*attributes)
+    extended._extension = extension
+    return extended
 
 
 class sattr3(NamedTuple):

@@ -15,7 +15,7 @@ from qunfs.nfsd.record_marking import DATA_BYTES_MAX
 from qunfs.nfsd.rpc import AUTH_SYS, Address, Program, RpcCall
 from qunfs.nfsd.statuses import EXPECTED, status_of
 from qunfs.nfsd.xdr import linked, opaque, uint, uints
-from qunfs.objects.ids import ROOT, is_directory
+from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import StatusError, check
 
@@ -56,7 +56,7 @@ class MountProgram:
 
     async def root_of(self, path: bytes) -> int:
         """Return the id of the directory at an exported path.  Raises StatusError."""
-        return await self._walk(self._own, ROOT, names_in(path))
+        return await self._walk(self._own, self._service.root, names_in(path))
 
     async def _walk(self, who: Credentials, directory: int, names: list[bytes]) -> int:
         for name in names:

@@ -13,7 +13,6 @@ from qunfs.nfsd.record_marking import DATA_BYTES_MAX
 from qunfs.nfsd.rpc import RpcCall
 from qunfs.nfsd.structures import pack_fattr, pack_post_op, read_handle, read_place
 from qunfs.nfsd.xdr import FALSE, TRUE, UNIT, Reader, hyper, linked, opaque, uint, uints
-from qunfs.objects.ids import ROOT
 from qunfs.vfs.errors import StatusError, check
 
 __getattr__ = attributes_of(__name__)
@@ -70,9 +69,9 @@ class QueryProcedures:
         Otherwise ``..`` in a directory that was moved out of an export would lead to the whole file system.
         """
         for _ in range(_DEPTH_MAX):
-            if grant.root in (ROOT, directory):
+            if grant.root in (self._service.root, directory):
                 return
-            if directory == ROOT:
+            if directory == self._service.root:
                 break
             got = await self._service.lookup(grant.credentials, directory, b"..")
             check(got.status)

@@ -25,6 +25,7 @@ from qunfs.objects import (
     resize_methods,
     revocations,
     topology,
+    volumes,
     writer_notes,
     xattr,
 )
@@ -54,6 +55,7 @@ __all__ = [
     "resize_methods",
     "revocations",
     "topology",
+    "volumes",
     "writer_notes",
     "xattr",
 ]

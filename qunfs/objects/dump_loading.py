@@ -50,6 +50,7 @@ from qunfs.objects.state import (
 )
 from qunfs.objects.xattr import parse_xattr_name
 from qunfs.protocol.model.operation import TYPE_KEY, ObjectView
+from qunfs.protocol.model.protocol_numbers import PROTOCOL, SHARING
 
 DUMP_BYTES: Final = 16
 """Length of the UUID that identifies a dump."""
@@ -60,6 +61,8 @@ CTIME_MAX: Final = TIME_MAX - (1 << 60)
 _PIECE: Final = fields(int, (Nothing, tuple), bytes, tuple, int, int, tuple)
 _ATTRIBUTES: Final = fields(*[int] * 11, bytes, int) | fields(*[int] * 11, bytes, int, int)
 """The accepted field types of a dumped object's attributes.  The longer form ends with the number of holes."""
+_EXTENDED: Final = fields(*[int] * 11, bytes, int, int, int, bytes, bytes)
+"""The form in which the volume, the access ACL and the default ACL follow the number of holes."""
 _ENTRY: Final = fields(bytes, int, int, int)
 _XATTR: Final = fields(bytes, bytes)
 _TYPES: Final = frozenset([int(kind) for kind in ftype3])
@@ -115,7 +118,7 @@ def put(call: Invocation) -> None:
     for piece in pieces:
         obj = piece[0]
         try:
-            _put(call.views[obj], piece)
+            _put(call.views[obj], piece, call.protocol)
         except Refusal as refusal:
             raise Refusal(refusal.status, obj) from None
 
@@ -125,9 +128,9 @@ def _require_superuser(call: Invocation) -> None:
         raise Refusal(nfsstat3.NFS3ERR_PERM)
 
 
-def _put(view: ObjectView, piece: Any) -> None:
+def _put(view: ObjectView, piece: Any, protocol: int) -> None:
     obj, last, target, xattrs, parent, next_cookie, entries = piece
-    attributes = None if last is None else parse_attributes(obj, last, target)
+    attributes = None if last is None else parse_attributes(obj, last, target, protocol)
     stored = view.get(ATTRIBUTES_ROW)
     if stored is not None:  # An earlier, interrupted load has already stored this object completely.
         if attributes is not None and attributes.pack() != stored:
@@ -153,12 +156,13 @@ def _put(view: ObjectView, piece: Any) -> None:
             view.delete(DUMP_ROW)
 
 
-def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
+def parse_attributes(obj: int, argument: Any, target: bytes, protocol: int = PROTOCOL) -> Attributes:
     """Parse dumped attributes.  Refuse with INVAL unless they are valid for an object with this id."""
-    if shape_of(argument) not in _ATTRIBUTES:
+    is_extended = protocol >= SHARING and shape_of(argument) in _EXTENDED
+    if not is_extended and shape_of(argument) not in _ATTRIBUTES:
         raise TypeError("not attributes")
     kind, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, store, generation = argument[:13]
-    holes = sum(argument[13:])
+    holes = sum(argument[13:14])
     directory = kind == _DIRECTORY
     if (
         kind not in _TYPES
@@ -179,7 +183,20 @@ def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
         valid = size == (DIRECTORY_BYTES if directory else len(target)) and not store and not generation
     if not valid:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
-    return Attributes(kind, mode, nlink, uid, gid, size, (major, minor), atime, mtime, ctime, store, generation, holes)
+    rdev = (major, minor)
+    attributes = Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation, holes)
+    if is_extended:
+        attributes.volume, attributes.acl, attributes.default_acl = argument[14:]
+        _check_extension(obj, attributes)
+    return attributes
+
+
+def _check_extension(obj: int, attributes: Attributes) -> None:
+    volume = attributes.volume
+    if volume and (ROOT in (obj, volume) or not is_valid(volume) or not is_directory(volume)):
+        raise Refusal(nfsstat3.NFS3ERR_INVAL)
+    if attributes.acl or attributes.default_acl:
+        raise Refusal(nfsstat3.NFS3ERR_INVAL)
 
 
 def _is_target(kind: int, target: bytes) -> bool:

@@ -6,7 +6,8 @@ ranges.  A *recall* asks the holder to publish which ranges it really has locked
 
 A *span* is one range: (kinds, start, end, exclusive, pid, host).  A claim's row is (recalls received, recalls answered,
 is exact, label, held, wanted, queued, access).  Held, wanted and queued are lists of spans.  *Access* is the file's
-owner, group and mode, here as they were when the claim was made.  A claim's name begins with the number of its client.
+owner, group, mode and extension, here as they were when the claim was made.  A claim's name begins with the number of
+its client.
 
 An answer is (status, the file's access, time of the last change if the file is unlinked, [(name, row)]).
 """

@@ -14,6 +14,7 @@ from qunfs.objects.invocation import Invocation, Node, Refusal, update
 from qunfs.objects.permissions import SEARCH, WRITE, is_superuser, require, require_unlink
 from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import ENTRY_ROWS, TARGET_ROW, VERIFIER_ROW, Entry
+from qunfs.objects.volumes import require_same_volume
 from qunfs.objects.writer_notes import require_whole
 from qunfs.protocol.model.operation import AGO_MAX_NS
 
@@ -103,6 +104,7 @@ def link(call: Invocation) -> None:
     node = call.node(file)
     if node.attributes.is_directory:
         raise Refusal(nfsstat3.NFS3ERR_PERM)
+    require_same_volume(node, directory.node)
     if node.attributes.nlink >= LINK_MAX:
         raise Refusal(nfsstat3.NFS3ERR_MLINK)
     require_whole(node)

@@ -14,6 +14,7 @@ from qunfs.objects.naming import require_new
 from qunfs.objects.permissions import WRITE, require, require_unlink
 from qunfs.objects.state import Entry
 from qunfs.objects.topology import bump
+from qunfs.objects.volumes import require_same_volume
 from qunfs.objects.writer_notes import require_whole
 
 NOREPLACE: Final = 1
@@ -123,6 +124,10 @@ def _check(
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     if replaced is not None and replaced.obj == want.from_dir:
         raise Refusal(nfsstat3.NFS3ERR_NOTEMPTY)
+    if target is not source:
+        require_same_volume(moved, target.node)
+        if swaps and replaced is not None:
+            require_same_volume(replaced, source.node)
     require_unlink(source.attributes, cred, moved.attributes)
     if replaced is None:
         require_new(target, call)

@@ -8,6 +8,7 @@ A *door* is the permission class through which a user can open a file: as its ow
 user.  The door's number is the uid, the gid or 0.  Each revoking client has one *page* of the list for each class.
 When a full page evicts a name, every claim whose door number lies between the page's lowest and highest counts as
 possibly revoked.  A client's uids and gids are ranges, so its evictions affect only claims that it could revoke anyway.
+Each volume has its own pages, so a confined client's evictions affect no claim outside.
 """
 
 import struct
@@ -22,7 +23,7 @@ from qunfs.objects.lock_names import NAME_BYTES, revocation_list_of
 from qunfs.objects.permissions import READ, WRITE, granted, in_group
 from qunfs.objects.receipts import METHODS
 from qunfs.objects.registry import register_variant
-from qunfs.objects.state import ACCESS, CLAIM_ROWS, LEDGER_ROW
+from qunfs.objects.state import ACCESS, CLAIM_ROWS, LEDGER_ROW, unpack_extension
 from qunfs.protocol.model.lease import LEASE_TYPE, holder_of
 from qunfs.protocol.model.operation import Context, Credentials, MethodBody, MethodFailed, ObjectView, Operation
 from qunfs.protocol.model.packing import pack
@@ -40,6 +41,9 @@ KEPT_NS: Final = 31 * 86_400 * 1_000_000_000
 
 _COUNT_BYTES: Final = 8
 _CLAIM_BYTES: Final = NAME_BYTES + ACCESS.size
+_TAG_SHIFT: Final = 13
+_TAGS: Final = (1 << 19) - 1
+"""Position and number of the volume tags.  A guard has no space for a volume's id, so a hash of it shares the mode."""
 _OPENS: Final = READ | WRITE
 _PAGES: Final = LEDGER_ROW + b"@"
 _AFTER_PAGES: Final = LEDGER_ROW + b"A"
@@ -56,12 +60,25 @@ _REFUSAL: Final = pack((int(nfsstat3.NFS3ERR_IO), None, ()))
 
 def door_of(access: bytes, who: Credentials) -> bytes:
     """Return the permission class through which a user may open a file: ``u``, ``g`` or ``o``, or empty if none."""
-    uid, gid, mode = ACCESS.unpack(access)
+    uid, gid, mode = ACCESS.unpack_from(access)
     if who.uid in (0, uid):
         return b"u"
     if not granted(mode, uid, gid, who) & _OPENS:
         return b""
     return b"g" if in_group(who, gid) else b"o"
+
+
+def _shortened(access: bytes) -> bytes:
+    """Return a file's access in the fixed size that a guard has for it."""
+    uid, gid, mode = ACCESS.unpack_from(access)
+    volume = unpack_extension(access[ACCESS.size :]).volume
+    return ACCESS.pack(uid, gid, mode | (1 + volume % _TAGS if volume else 0) << _TAG_SHIFT)
+
+
+def _volume_suffix(shortened: bytes) -> bytes:
+    """Return the end of the keys of the pages for a file's volume, which is empty outside all volumes."""
+    tag: int = ACCESS.unpack(shortened)[2] >> _TAG_SHIFT
+    return b" %d" % tag if tag else b""
 
 
 def _doors(access: bytes) -> dict[bytes, int]:
@@ -72,7 +89,8 @@ def _doors(access: bytes) -> dict[bytes, int]:
 
 def guard_of(revocations: int, claims: Sequence[bytes]) -> bytes:
     """Return the guard (a precondition) that fails an update if one of these lock claims is revoked; empty if none."""
-    return revocations.to_bytes(_COUNT_BYTES, "big") + b"".join(claims) if claims else b""
+    listed = [claim[:NAME_BYTES] + _shortened(claim[NAME_BYTES:]) for claim in claims]
+    return revocations.to_bytes(_COUNT_BYTES, "big") + b"".join(listed) if claims else b""
 
 
 def unless_revoked(guard: bytes, member: Operation) -> Operation:
@@ -101,7 +119,8 @@ def note_revocation(ledger: ObjectView, name: bytes, access: bytes, context: Con
     """Add a lock claim that the caller revokes to its owner's revocation list.  Return False if there is no space."""
     count, expired = _counts(ledger)
     expired, kind = _expire(ledger, expired, context.client_time), door_of(access, context.credentials)
-    key, door = _PAGES + b"%d " % holder_of(context.lease) + kind, _doors(access).get(kind, 0)
+    access = _shortened(access)
+    key, door = _PAGES + b"%d " % holder_of(context.lease) + kind + _volume_suffix(access), _doors(access).get(kind, 0)
     page = ledger.get(key) or _HEAD.pack(0, door, door)
     (last_evicted, lowest, highest), entries = _HEAD.unpack_from(page), page[_HEAD.size :]
     if len(entries) >= REVOKED_MAX * _ENTRY.size:
@@ -143,10 +162,13 @@ def _holds(guard: bytes, ledger: ObjectView) -> bool:
     """Return whether the revocation list proves that none of the lock claims listed in ``guard`` was revoked."""
     known, pages = int.from_bytes(guard[:_COUNT_BYTES], "big"), list(ledger.scan(_PAGES, _AFTER_PAGES))
     for at in range(_COUNT_BYTES, len(guard), _CLAIM_BYTES):
-        name, doors = guard[at : at + NAME_BYTES], _doors(guard[at + NAME_BYTES : at + _CLAIM_BYTES])
+        name, access = guard[at : at + NAME_BYTES], guard[at + NAME_BYTES : at + _CLAIM_BYTES]
+        doors = _doors(access)
+        by_page = {kind + _volume_suffix(access): door for kind, door in doors.items()}
         for key, page in pages:
             last_evicted, lowest, highest = _HEAD.unpack_from(page)
-            if name in page or (last_evicted > known and lowest <= doors.get(key[-1:], -1) <= highest):
+            door = by_page.get(key.partition(b" ")[2], -1)
+            if name in page or (last_evicted > known and lowest <= door <= highest):
                 return False
         for kind, door in doors.items():
             row = ledger.get(LEDGER_ROW + (kind if kind == b"o" else kind + b"%d" % door))

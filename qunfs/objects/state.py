@@ -12,7 +12,7 @@
     m                     in the root directory, which is hidden meanwhile: the id of the dump being loaded
     g                     the topology object's generation
     NUL b                 in a recall mailbox: the files on which the client's claims were recently recalled
-    NUL bn                in an unlinked file with lock claims: owner, group, mode, and when the claims last changed
+    NUL bn                in an unlinked file with lock claims: owner, group, mode, time of last change, extension
     NUL br                in a revocation list: the revocation counters
     NUL br PAGE           in a revocation list: the client's claims that another client has recently revoked
     NUL c NAME            a lock claim of a mount or an NFS server
@@ -24,7 +24,7 @@ Every row is small, and an NFS procedure touches a bounded number of rows, howev
 """
 
 import struct
-from typing import Final
+from typing import Final, NamedTuple
 
 from qunfs.objects.codes import HOLE_BYTES, STORE_BYTES, ftype3
 
@@ -64,13 +64,18 @@ FIRST_COOKIE: Final = 3
 ATTRIBUTES: Final = struct.Struct(">BIiIIQIIqqQQ")
 """Layout of the attribute row: type, mode, links, user, group, size, device, three times, generation.
 
-The id of the contents store follows if there is one, and then the number of holes unless it is 0.
+The id of the contents store follows if there is one, and then the number of holes unless it is 0.  An
+:class:`Extension` comes last.
 """
 HOLES_AT: Final = ATTRIBUTES.size + STORE_BYTES
 _HOLES_BYTES: Final = 8
 ACCESS: Final = struct.Struct(">III")
-"""Layout of a file's *access*: its owner, group and mode."""
+"""Layout of a file's *access*: its owner, group and mode.  An :class:`Extension` may follow."""
 _NUMBERS_BYTES: Final = ATTRIBUTES.size
+_WORD_BYTES: Final = 8
+"""Size of an ACL entry.  The store's id and the number of holes are also multiples of it."""
+_TRAILER: Final = struct.Struct(">QBB")
+_TRAILER_BYTES: Final = _TRAILER.size
 _HEADER: Final = struct.Struct(">QQq")
 _HEADER_BYTES: Final = _HEADER.size
 _ENTRY: Final = struct.Struct(">QBQ")
@@ -83,17 +88,58 @@ _header_in: Final = _HEADER.unpack
 _pack_cookie: Final = _COOKIE.pack
 
 
+class Extension(NamedTuple):
+    """The attributes that most objects lack, and that take no space then.
+
+    The packed form has the entries of both ACLs, the volume, and the two numbers of entries.  Its length is no multiple
+    of 8, so the length of an attribute row shows whether it has an extension.
+    """
+
+    volume: int = 0
+    acl: bytes = b""
+    default_acl: bytes = b""
+
+
+NO_EXTENSION: Final = Extension()
+
+
+def pack_extension(volume: int, acl: bytes, default_acl: bytes) -> bytes:
+    """Serialize the fields of an extension.  The result is empty if they all are."""
+    if not (volume or acl or default_acl):
+        return b""
+    return acl + default_acl + _TRAILER.pack(volume, len(acl) // _WORD_BYTES, len(default_acl) // _WORD_BYTES)
+
+
+def unpack_extension(packed: bytes) -> Extension:
+    """Parse a packed extension, which may be empty."""
+    if not packed:
+        return NO_EXTENSION
+    volume, entries, _ = _TRAILER.unpack(packed[-_TRAILER_BYTES:])
+    return Extension(volume, packed[: entries * _WORD_BYTES], packed[entries * _WORD_BYTES : -_TRAILER_BYTES])
+
+
+def split_row(row: bytes) -> tuple[bytes, bytes]:
+    """Return an attribute row without its extension, and the packed extension."""
+    if len(row) <= _NUMBERS_BYTES or (len(row) - _NUMBERS_BYTES) % _WORD_BYTES == 0:
+        return row, b""
+    size = _TRAILER_BYTES + _WORD_BYTES * (row[-2] + row[-1])
+    return row[:-size], row[-size:]
+
+
 class Attributes:
     """The attributes of a file or directory: the fattr3 fields that the id does not imply, and the contents' location.
 
     ``store`` is the UUID of the contents store (a mount's local folder, or the block servers) that has the file's
     bytes, and is empty until the first write.  ``generation`` increases whenever the contents move to another store.
-    ``holes`` is the number of blocks of replicated contents that are known to take no space.
+    ``holes`` is the number of blocks of replicated contents that are known to take no space.  ``volume`` is the id of
+    the top directory of the object's volume, or 0.
     """
 
     __slots__ = (
+        "acl",
         "atime",
         "ctime",
+        "default_acl",
         "generation",
         "gid",
         "holes",
@@ -105,6 +151,7 @@ class Attributes:
         "store",
         "type",
         "uid",
+        "volume",
     )
 
     def __init__(
@@ -122,6 +169,9 @@ class Attributes:
         store: bytes,
         generation: int,
         holes: int = 0,
+        volume: int = 0,
+        acl: bytes = b"",
+        default_acl: bytes = b"",
     ) -> None:
         self.type = type
         self.mode = mode
@@ -136,6 +186,9 @@ class Attributes:
         self.store = store
         self.generation = generation
         self.holes = holes
+        self.volume = volume
+        self.acl = acl
+        self.default_acl = default_acl
 
     def pack(self) -> bytes:
         """Return the value of the attribute row."""
@@ -154,14 +207,21 @@ class Attributes:
             self.ctime,
             self.generation,
         )
+        row = numbers + self.store
         if self.holes:
-            return numbers + self.store + self.holes.to_bytes(_HOLES_BYTES, "big")
-        return numbers + self.store
+            row += self.holes.to_bytes(_HOLES_BYTES, "big")
+        if self.volume or self.acl or self.default_acl:
+            row += pack_extension(self.volume, self.acl, self.default_acl)
+        return row
+
+    @property
+    def extension(self) -> Extension:
+        return Extension(self.volume, self.acl, self.default_acl)
 
     @property
     def access(self) -> bytes:
-        """The packed owner, group and mode, which decide who may open the object."""
-        return ACCESS.pack(self.uid, self.gid, self.mode)
+        """The packed owner, group, mode, volume and access ACL, which decide who may open the object."""
+        return ACCESS.pack(self.uid, self.gid, self.mode) + pack_extension(self.volume, self.acl, b"")
 
     @property
     def is_directory(self) -> bool:
@@ -170,6 +230,7 @@ class Attributes:
 
 def unpack_attributes(row: bytes) -> Attributes:
     """Parse an attribute row.  Raise ValueError if it is malformed."""
+    row, extension = split_row(row)
     store, holes = row[_NUMBERS_BYTES:], 0
     if len(store) == STORE_BYTES + _HOLES_BYTES:
         store, holes = store[:STORE_BYTES], int.from_bytes(store[STORE_BYTES:], "big")
@@ -177,7 +238,11 @@ def unpack_attributes(row: bytes) -> Attributes:
         raise ValueError("not an attribute row")
     found = _attributes_in(row)
     kind, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, generation = found
-    return Attributes(kind, mode, nlink, uid, gid, size, (major, minor), atime, mtime, ctime, store, generation, holes)
+    rdev = (major, minor)
+    attributes = Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation, holes)
+    if extension:
+        attributes.volume, attributes.acl, attributes.default_acl = unpack_extension(extension)
+    return attributes
 
 
 def blocks_in(size: int) -> int:

@@ -397,7 +397,7 @@ class Service:
         if connection.peer.kind == "client":
             if self._cluster.resize is not None:
                 self._admit_during_resize(connection)
-            greeting = self._replica.greeting()
+            greeting = self._replica.greeting(connection.peer.index)
             if greeting:
                 connection.send(greeting)
         else:
@@ -453,11 +453,12 @@ class Service:
         """Commit the changes so far, then send the messages and any status notice for the clients."""
         self._store.commit()
         self._dispatch(sends)
-        news = self._replica.news()
-        if news:
+        news, affected = self._replica.news(), self._replica.growth.changed
+        if news or affected:
             for connection in self._origins:
-                if connection.peer.kind == "client":
-                    connection.send(news)
+                if connection.peer.kind == "client" and (news or connection.peer.index in affected):
+                    connection.send(self._replica.notice(connection.peer.index))
+            affected.clear()
         if len(self._store.damaged) > self._damaged_logged:
             self._log_damage()
         self._damaged_logged = len(self._store.damaged)  # The count drops when a tombstone replaces a damaged object.

@@ -51,6 +51,7 @@ def _current(context: ClientContext, calls: list[Call], began: DualClockReading)
             item.followed is None or not_covered(context, item.followed_leases, began, count)
         ):
             children: list[Item] = yield from _current(context, [item.child], began)
+            require_answers(children)
             item.followed = children[0].result
     return items
 

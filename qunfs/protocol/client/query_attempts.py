@@ -57,6 +57,7 @@ def _describe_refusal(code: Code, operation: Operation) -> str:
     uid, gid, _ = operation.credentials
     return (
         f"bad argument, or a client that may not act for uid {uid} and gid {gid} (squash, uids, gids in cluster.toml)"
+        " or is confined to another volume"
     )
 
 

@@ -230,6 +230,8 @@ class Registry:
         The function takes the update and the time in ns.  Age matters because unreferenced blocks are eventually
         deleted.
         """
+        self.stays_within: Callable[[int, Operation, Mapping[int, ObjectView]], bool] | None = None
+        """Function that returns whether a client confined to a volume may run an operation on these versions."""
         for name in (VOID, GROUP, CHAIN):  # For GROUP and CHAIN the members run, and this body never does.
             self.register(Method(name, 1, MethodClass.UPDATE, _void))
 
@@ -242,6 +244,7 @@ class Registry:
         other.naming_rows.update(self.naming_rows)
         other.ages.update(self.ages)
         other.mirrored.update(self.mirrored)
+        other.stays_within = self.stays_within
         return other
 
     def register(self, method: Method) -> None:

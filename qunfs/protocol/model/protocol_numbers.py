@@ -16,6 +16,8 @@ MIRRORS: Final = 14
 """The protocol that added update holds and row differences for mirrors, and opened the change feed to admin clients."""
 ROOTS_IN_GETATTR: Final = 14
 """The protocol from which GETATTR also returns the root hash of a file's contents."""
+SHARING: Final = 14
+"""The protocol that added volumes and ACLs."""
 PROTOCOL: Final = 14
 """The newest protocol that this release supports."""
 OLDEST: Final = FIRST if PROTOCOL <= HEARTBEATS else PROTOCOL - 1

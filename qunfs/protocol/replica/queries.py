@@ -31,6 +31,7 @@ from qunfs.protocol.replica.admission import (
     RepairRate,
     Rights,
     credentials_refusal,
+    leaves_volume,
     may_list,
     may_move,
 )
@@ -125,6 +126,9 @@ class Reader:
                     parts.size += _CHANGE_BYTES * len(self.store.kept(objects[place]))
         try:
             views = {obj: self.store.open(obj, lts[place]) for place, obj in enumerate(objects)}
+            if rights.volume and leaves_volume(rights.volume, operation, views, self._registry):
+                parts.add(Code.BAD_ARGUMENT, heads, b"", shown)
+                return
             execution = run_query(method, operation, with_removed(operation, views))
         except VersionMissing:
             parts.add(Code.NO_VERSION, heads, b"", shown)
@@ -135,7 +139,8 @@ class Reader:
         parts.size += len(result.answer) - len(answer)
         onward = None
         if method.follow is not None and execution.code is _OK:
-            onward = self._follow(method.follow(execution.answer), operation, want_auth, parts, client, now)
+            target = method.follow(execution.answer)
+            onward = self._follow(target, operation, want_auth, parts, client, now, rights.volume)
         parts.add(result.code, heads, answer, shown, onward)
 
     def _follow(
@@ -146,6 +151,7 @@ class Reader:
         parts: ResultParts,
         client: int,
         now: float,
+        volume: int,
     ) -> Body | None:
         """Run the follow-up query whose result accompanies an answer, such as one on the child that LOOKUP found."""
         if target is None:
@@ -161,6 +167,8 @@ class Reader:
         head = history.head
         onward = Operation((obj,), (kind,), name, operation.version, NO_ARGUMENT, operation.credentials)
         views = {obj: self.store.open(obj, head.src)}
+        if volume and leaves_volume(volume, onward, views, self._registry):
+            return None
         result = _with_leases(run_query(follower, onward, views), views)
         if history is ZERO_HISTORY and want_auth and not self._may_have_unused(client, now):
             want_auth = False

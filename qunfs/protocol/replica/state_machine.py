@@ -85,6 +85,7 @@ from qunfs.protocol.replica.admission import (
     is_early,
     is_overdue,
     lease_refusal,
+    leaves_volume,
     may_hurry,
     may_list,
     may_move,
@@ -95,6 +96,7 @@ from qunfs.protocol.replica.common_clock import CommonClock
 from qunfs.protocol.replica.culling import invalid_in
 from qunfs.protocol.replica.execution import run_update
 from qunfs.protocol.replica.full_disk import DiskRationing
+from qunfs.protocol.replica.growth_limit import GrowthLimit
 from qunfs.protocol.replica.guarded_store import GuardedStore
 from qunfs.protocol.replica.incarnation_numbering import Life
 from qunfs.protocol.replica.incarnation_tracking import WANTS_REPLY, Lives
@@ -197,6 +199,7 @@ class Replica:
         self._adoption_rate = RepairRate(limits.adoptions_per_second, _DEBT_S)
         self._rationing = DiskRationing(quorums)
         self._litter = AbandonedRecordLimit(quorums, registry, store)
+        self.growth = GrowthLimit(store, rights)
         self._describe = describe
         self._evidence = Evidence(quorums)
         self.counters: defaultdict[str, int] = defaultdict(int)
@@ -230,13 +233,17 @@ class Replica:
         self._beginning = beginning
         self.store = self._reader.store = GuardedStore(self._bare_store, beginning)
 
-    def greeting(self) -> bytes:
+    def greeting(self, client: int = 0) -> bytes:
         """Return the first message for a new client connection, with the incarnations and the disk state.
 
         Usually both have their default values, and the result is empty.
         """
-        numbers = self._lives.numbers()
-        return LivesReply(numbers, self._reported_short).pack() if any(numbers) or self._reported_short else b""
+        has_news = any(self._lives.numbers()) or self._reported_short or client in self.growth.exhausted
+        return self.notice(client) if has_news else b""
+
+    def notice(self, client: int) -> bytes:
+        """Return the latest :meth:`news` for one client.  The disk is full for a client beyond its growth limit."""
+        return LivesReply(self._lives.numbers(), self._reported_short or client in self.growth.exhausted).pack()
 
     def news(self) -> bytes:
         """Return a notice of new incarnations or disk state for all clients, or b"" if nothing has changed.
@@ -343,7 +350,8 @@ class Replica:
         return sends + self._bury(now, wall_ns) + self._outgoing()
 
     def sweep(self, now: float, wall_ns: int) -> list[Send]:
-        """Start reaping removed objects if a scan is due.  The driver calls this about once a second."""
+        """Refresh the growth limits, and start reaping if a scan is due.  The driver calls this about once a second."""
+        self.growth.refresh(wall_ns)
         self._burial.begin_what_is_due(self.limits, now)
         return self._bury(now, wall_ns)
 
@@ -410,6 +418,8 @@ class Replica:
         beginning = {} if self._beginning is None else self._beginning.progress()
         details: dict[str, Any] = {"suspects": suspects, "lives": self._lives.all(), "litter": self._litter.told()}
         details["burial_passes"] = self._burial.passes
+        if growth := self.growth.report():
+            details["growth"] = growth
         unnoted = {"unnoted": True} if self.is_unnoted else {}
         return {**self._describe(), **self.counters, **syncs, **beginning, **details, **unnoted}
 
@@ -602,12 +612,17 @@ class Replica:
             views = {obj: self.store.open(obj, candidate.lt_co[at]) for at, obj in enumerate(candidate.objects)}
         except VersionMissing:
             return self._park_for_versions(request, candidate, origin, payload, now)
+        volume = self._rights[origin.principal].volume
+        if volume and leaves_volume(volume, operation, views, self._registry):
+            return UpdateReply(Status.REFUSED, answer=b"this client is confined to a volume")
         run = run_update(method, operation, request.client, candidate.lt.time, views, self.limits, self._registry)
         if not run.effective:
             self.counters["answered"] += 1
             self._burial.promises += take_missed_removals(self.store, made, own)
             return UpdateReply(Status.ANSWERED, run.code, run.answer, self._current(candidate.objects))
         if not method.raw and not self._litter.admits(request, own, views, wall_ns):
+            return UpdateReply(Status.BUSY)
+        if volume and not self.growth.admits(origin.principal, candidate, own, views, wall_ns):
             return UpdateReply(Status.BUSY)
         redo: list[Redo] = [*views.values()]
         return self._accept(made, own, redo, run.answer, home=candidate.objects.index(operation.home))
