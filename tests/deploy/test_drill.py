@@ -1,7 +1,7 @@
 """The operations drill: a cluster's life under a real systemd, while git and SQLite work on a mount.
 
-The long form types the guides' examples on nine hosts, and expects the output that they quote.  The short form takes
-most of its steps on one host.
+The long forms type the guides' examples on nine hosts, and expect the output that they quote.  One begins with the
+previous release and uses bundles, and the other uses cards.  The short form takes most of their steps on one host.
 """
 
 import re
@@ -30,6 +30,10 @@ KillMode=mixed
 [Install]
 WantedBy=multi-user.target
 """
+SET_UP_FROM_BUNDLE = (
+    f"useradd --system qunfs; mkdir -p {DIR}; tar -xC {DIR}; chown -R qunfs: {DIR}; "
+    f"qunfs deploy systemd {DIR} -o /etc/systemd/system; systemctl enable --now"
+)
 
 
 def block_with(page: str, words: str) -> str:
@@ -97,7 +101,35 @@ class Drill:
         self.admin("systemctl stop workload; umount /mnt/qunfs; mount /mnt/qunfs; systemctl start workload")
         self.admin(f"qunfs upgrade {DIR} --finish")
         for host in sorted(self.units.keys() - {"admin"}):
-            self.admin(f"ssh {host} 'cat >{DIR}/cluster.toml && qunfs reload {DIR}' <{DIR}/cluster.toml")
+            self.admin(f"ssh {host} qunfs accept {DIR} - --yes <{DIR}/cluster.toml")
+
+    def copy_cluster_file(self, host: str, then: str = "true") -> None:
+        self.admin(f"ssh {host} 'cat >{DIR}/cluster.toml && {then}' <{DIR}/cluster.toml")
+
+    def replace_with_bundle(self) -> None:
+        """Replace server3 by server6 as the guide does, but with a bundle in place of the card."""
+        self.admin(f"qunfs server replace {DIR} 3 --address 10.0.0.16:9000")
+        for server in (0, 1, 2, 4, 5):
+            self.copy_cluster_file(f"server{server}", then=f"systemctl reload qunfs-server@{server}")
+        self.admin(f"qunfs bundle {DIR} --server 3 -o - | ssh server6 '{SET_UP_FROM_BUNDLE} qunfs-server@3'")
+        self.admin(f"qunfs rebuild {DIR} --server 3; rm -r {DIR}/servers")
+
+    def resize_with_bundles(self) -> None:
+        """Let server7 join and server5 leave as the guide does, but with bundles in place of the cards."""
+        staying = [f"server{number}" for number in (0, 1, 2, 4, 6)]
+        addresses = ",".join(f"10.0.0.1{number}:9200" for number in (0, 1, 2, 4, 6, 7))
+        assert exits_in(self.admin(f"qunfs resize {DIR} --servers {addresses} || echo exit $?")) == ["exit 3"]
+        start = f"tar -xC {DIR} && qunfs reload {DIR} && qunfs up {DIR}"
+        for server, host in enumerate(staying):
+            self.admin(f"qunfs bundle {DIR} --new-server {server} -o - | ssh {host} '{start}'")
+        self.admin(f"qunfs bundle {DIR} --new-server 5 -o - | ssh server7 '{SET_UP_FROM_BUNDLE} qunfs-server@5'")
+        self.copy_cluster_file("server5", then=f"qunfs reload {DIR}")
+        self.admin(f"qunfs resize {DIR}")
+        for host in (*staying, "server5", "server7"):
+            self.copy_cluster_file(host)
+        for host in staying:
+            self.hosts.run(host, f"qunfs upgrade {DIR} --restart")
+        self.admin(f"rm -r {DIR}/servers")
 
     def restore(self) -> None:
         """Take a snapshot between two rounds of the workload, damage the later files, and go back to the snapshot."""
@@ -144,6 +176,28 @@ class Drill:
         self.admin("/opt/tests/workload check /mnt/check; qunfs umount /mnt/check")
 
 
+class CardDrill(Drill):
+    """A drill that checks after each command from a guide that ``admin`` has no server's private key."""
+
+    def _type(self, host: str, command: str, shown: str) -> str:
+        output = super()._type(host, command, shown)
+        private_keys = self.admin("find /srv -name key.pem -o -name mac.key").split()
+        assert all(re.fullmatch(rf"{DIR}/(clients|resize)/.*/key.pem", path) for path in private_keys), command
+        return output
+
+    def private_keys(self, host: str) -> set[str]:
+        """Return the text of each TLS key and authenticator key on a server's host."""
+        files = f"$(find {DIR} -ignore_readdir_race -name key.pem -o -name mac.key)"
+        return set(self.hosts.run(host, f"grep -hv 'PRIVATE KEY' {files}").split())
+
+    def verify_data(self) -> None:
+        """Check that the mount works, and that nothing that the servers have sent contains one of their keys."""
+        self.admin("cp /mnt/qunfs/bash /mnt/qunfs/copy; sync /mnt/qunfs/copy; cmp /mnt/qunfs/copy /bin/bash")
+        keys = " ".join(f"-e {key}" for host in self.units for key in self.private_keys(host))
+        found = self.hosts.attempt("admin", f"grep -rlF {keys} {DIR} *.card")
+        assert (found.returncode, found.stdout) == (1, "")
+
+
 @pytest.fixture
 def drill(hosts: Hosts, tmp_path_factory: pytest.TempPathFactory) -> Drill:
     hosts.install("old", releases.previous(tmp_path_factory.mktemp("previous")).folder)
@@ -180,7 +234,8 @@ def test_on_one_host(drill: Drill) -> None:
 
 def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
     hosts.boot({f"server{server}": f"10.0.0.1{server}" for server in range(6)}, "old")
-    drill.follow("deploying.md", "A cluster on several machines")
+    drill.follow("deploying.md", "Bundles")
+    drill.follow("deploying.md", "The first client")
     drill.units = {f"server{server}": [server] for server in range(6)}
     for host, (server,) in drill.units.items():
         assert hosts.run(host, f"cd {DIR}; ls */*/key.pem") == f"servers/{server}/key.pem\n"
@@ -208,13 +263,15 @@ def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
     drill.verify_without("server0", 0)
 
     hosts.boot({"server6": "10.0.0.16", "server7": "10.0.0.17"})
-    drill.follow("operations.md", "Replacing a server's machine")
+    drill.replace_with_bundle()
     hosts.run("server3", "systemctl disable --now qunfs-server@3")
     drill.units["server6"] = drill.units.pop("server3")
     drill.verify()
     drill.verify_without("server0", 0)
 
-    drill.follow("resize.md", "With systemd or containers")
+    drill.follow("operations.md", "Rotating a server's keys")  # from a bundle's keys to a card's
+
+    drill.resize_with_bundles()
     drill.units |= {"server4": [3], "server5": [], "server6": [4], "server7": [5]}
     drill.verify()
 
@@ -227,3 +284,27 @@ def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
     assert drill.admin(f"find {DIR} -path '*/servers/*'") == ""
     assert drill.admin("cmp /mnt/qunfs/bash /bin/bash; cat /mnt/qunfs/note") == "still here\n"
     drill.admin("systemctl start qunfs-nfs; exec 3<>/dev/tcp/127.0.0.1/2049")
+
+
+def test_with_cards(hosts: Hosts) -> None:
+    hosts.boot({"admin": "10.0.0.2"} | {f"server{number}": f"10.0.0.1{number}" for number in range(8)})
+    drill = CardDrill(hosts)
+    drill.follow("deploying.md", "A cluster on several machines")
+    drill.follow("deploying.md", "The first client")
+    drill.units = {f"server{server}": [server] for server in range(6)}
+    drill.verify()
+
+    drill.follow("operations.md", "Replacing a server's machine")
+    hosts.run("server3", "systemctl disable --now qunfs-server@3")
+    drill.units["server6"] = drill.units.pop("server3")
+    drill.verify()
+
+    old_keys = drill.private_keys("server2")
+    drill.follow("operations.md", "Rotating a server's keys")
+    assert drill.private_keys("server2").isdisjoint(old_keys)
+    drill.verify()
+
+    drill.follow("resize.md", "With systemd or containers")
+    drill.units |= {"server4": [3], "server5": [], "server6": [4], "server7": [5]}
+    drill.verify()
+    drill.admin(f"mkdir /mnt/check; qunfs mount {DIR} /mnt/check --client client-3; cmp /mnt/check/bash /bin/bash")
