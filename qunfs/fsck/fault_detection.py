@@ -10,6 +10,7 @@ from typing import Final
 
 from qunfs.fsck.findings import FINDINGS_MAX, Fault, Kind
 from qunfs.objects.codes import COOKIE_MAX, ftype3
+from qunfs.objects.fsck_methods import ASIDE, LOST_AND_FOUND
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import FIRST_COOKIE
 from qunfs.scan.namespace_database import ScanDatabase
@@ -30,7 +31,8 @@ _PARENT_KNOWN: Final = "o.parent NOT IN (SELECT id FROM object WHERE state = 3)"
 def suspicions(book: ScanDatabase) -> list[Fault]:
     """Run all checks and return the suspected faults, at most FINDINGS_MAX from each check."""
     found: list[Fault] = []
-    for check in (_unreadable, _dangling, _mistyped, _named_twice, _parents, _links, _indexes, _orphans, _cycles):
+    checks = (_unreadable, _dangling, _mistyped, _named_twice, _parents, _links, _indexes, _orphans, _cycles, _volumes)
+    for check in checks:
         found += islice(check(book), FINDINGS_MAX)
     return found
 
@@ -60,6 +62,22 @@ def _mistyped(book: ScanDatabase) -> Iterator[Fault]:
         yield Fault(
             Kind.TYPE, obj, where, name, f"the entry says type {recorded}, the object is of type {actual}", (recorded,)
         )
+
+
+def _volumes(book: ScanDatabase) -> Iterator[Fault]:
+    """Yield the entries that cross a volume's border, except for its top directory and for recovered objects.
+
+    They are not repaired, because changing an object's volume could give it to the wrong client.
+    """
+    query = (
+        "SELECT e.dir, e.name, e.obj, CASE o.volume WHEN o.id THEN 0 ELSE o.volume END AS home "
+        "FROM entry e CROSS JOIN object o ON o.id = e.obj CROSS JOIN object d ON d.id = e.dir "
+        "WHERE o.state = 1 AND d.state = 1 AND d.volume != home AND (d.volume OR NOT EXISTS "
+        "(SELECT 1 FROM entry p WHERE p.obj = d.id AND substr(p.name, 1, ?) IN (?, ?))) ORDER BY e.dir, e.name"
+    )
+    for where, name, obj, home in book.each(query, len(ASIDE), ASIDE, LOST_AND_FOUND):
+        place = f"in the volume {book.path(home)}" if home else "outside all volumes"
+        yield Fault(Kind.VOLUME, obj, where, name, f"it belongs {place}; move it there, or replace it with a copy")
 
 
 def _named_twice(book: ScanDatabase) -> Iterator[Fault]:

@@ -34,6 +34,8 @@ class Kind(StrEnum):
     """No directory entry refers to the object."""
     CYCLE = "directory-cycle"
     """Directories contain each other in a cycle that is unreachable from the root."""
+    VOLUME = "wrong-volume"
+    """An object and the directory that contains it lie in different volumes."""
     UNREADABLE = "unreadable"
     """An object's stored rows cannot be parsed."""
     CONTENTS = "contents-without-file"

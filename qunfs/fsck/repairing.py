@@ -11,14 +11,12 @@ from qunfs.fsck.findings import Fault, Kind, RepairStatus
 from qunfs.nfs.calls import Reply, parse_answer
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_NOREPLACE, ftype3, nfsstat3, sattr3
-from qunfs.objects.fsck_methods import lost_name
+from qunfs.objects.fsck_methods import LOST_AND_FOUND, lost_name
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, is_valid, type_of
 from qunfs.protocol.model.errors import OperationRefused, Removed
 from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
 from qunfs.scan.walk import SUPERUSER, generation
-
-LOST_AND_FOUND: Final = b"lost+found"
 
 _ORDER: Final = (Kind.DANGLING, Kind.TYPE, Kind.PARENT, Kind.TWICE, Kind.LINKS, Kind.INDEX, Kind.ORPHAN, Kind.CYCLE)
 """Order of repairs: directory entries first, then the counts and indexes that depend on them, then orphans."""
@@ -97,7 +95,7 @@ class Repairs:
             if holders := await self._holders(fault.obj):
                 return f"the name stays: replicas {holders} still hold its object, and others may have lost it"
         if fault.kind in (Kind.ORPHAN, Kind.CYCLE) and await self._find_lost_and_found() is None:
-            return "/lost+found cannot be used: it is not a directory owned by root"
+            return "/lost+found cannot be used: it is not a directory owned by root, or it is a volume"
         return None
 
     async def _repair(self, fault: Fault) -> Reply:
@@ -143,14 +141,19 @@ class Repairs:
         )
 
     async def _break_cycle(self, fault: Fault) -> Reply:
-        """Move one directory out of its cycle, by an ordinary rename."""
+        """Move one directory out of its cycle, by an ordinary rename if possible."""
         target = await self._find_lost_and_found()
         assert target is not None
         new_name = lost_name(fault.obj)
         got = await self._service.rename(
             SUPERUSER, fault.where, fault.name, target, new_name, RENAME_NOREPLACE, hint=fault.obj, to_hint=0
         )
-        return Reply(got.status)
+        if got.status is not nfsstat3.NFS3ERR_XDEV:
+            return Reply(got.status)
+        # No rename leaves a volume.  An interruption between these steps leaves two names, which the next run repairs.
+        if not (attached := await self._attach(fault)).ok:
+            return attached
+        return await self._repair(Fault(Kind.TWICE, fault.obj, fault.where, fault.name, keep=(target, new_name)))
 
     async def _with_generation(self, attempt: Callable[[int], Awaitable[Reply]]) -> Reply:
         """Call ``attempt`` with the current counter of directory moves.  Retry if a directory moved meanwhile."""
@@ -166,7 +169,7 @@ class Repairs:
         """Return the id of ``/lost+found``, creating it if necessary, or None if it cannot be used.
 
         It must be a directory owned by the superuser or by the root directory's owner.  Any other owner could take the
-        recovered files.
+        recovered files.  For the same reason, it must not be a volume.
         """
         if self._lost_and_found is None:
             got = await self._service.lookup(SUPERUSER, ROOT, LOST_AND_FOUND)
@@ -174,7 +177,7 @@ class Repairs:
             if got.status is nfsstat3.NFS3ERR_NOENT:
                 made = await self._service.mkdir(SUPERUSER, ROOT, LOST_AND_FOUND, sattr3(mode=0o700))
                 obj, attributes = made.obj, made.obj_attributes
-            if attributes is None or attributes.type is not ftype3.NF3DIR:
+            if attributes is None or attributes.type is not ftype3.NF3DIR or attributes.extension.volume:
                 return None
             if attributes.uid != 0 and (root is None or attributes.uid != root.uid):
                 return None

@@ -37,6 +37,10 @@ from qunfs.protocol.model.removal import make_final, removed_at
 MENDS_MAX: Final = 4096
 """Maximum number of entries and cookies that one ``fsck.index`` call repairs, to keep the new version small."""
 
+LOST_AND_FOUND: Final = b"lost+found"
+ASIDE: Final = b".moved-during-snapshot"
+"""Names of the directories into which fsck and dumps link unreachable objects, from whichever volume."""
+
 _ROWS_BYTES_MAX: Final = 512 * 1024
 """Approximate size limit of one ``fsck.rows`` page: half of Limits.answer_bytes_max."""
 _AFTER_ENTRY_ROWS: Final = bytes((ENTRY_ROWS[0] + 1,))
@@ -192,7 +196,7 @@ def attach(call: Invocation) -> bytes:
     """Link an orphaned object into a directory just below the root, and return its new name.
 
     The argument is (directory, id, expected ctime, topology generation).  The generation, the cluster-wide count of
-    directory moves, is None unless the orphan is a directory, whose parent changes.
+    directory moves, is None unless the orphan is a directory, whose parent changes.  The orphan stays in its volume.
     """
     where, obj, ctime, generation = call.argument
     _require_superuser(call)
@@ -200,7 +204,7 @@ def attach(call: Invocation) -> bytes:
         raise ValueError("the topology generation belongs to directories that get another parent")
     call.expect(where, obj, *[TOPOLOGY] * is_directory(obj))
     directory, node = Directory(call.node(where)), call.node(obj)
-    if directory.header.parent != ROOT:
+    if directory.header.parent != ROOT or directory.attributes.volume:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     if node.attributes.ctime != ctime:
         raise Refusal(nfsstat3.RETRY)

@@ -27,7 +27,7 @@ _SCHEMA: Final = """
 CREATE TABLE object (
     id INTEGER PRIMARY KEY, residue INTEGER NOT NULL, directory INTEGER NOT NULL, state INTEGER NOT NULL DEFAULT 0,
     via INTEGER NOT NULL, type INTEGER, nlink INTEGER, size INTEGER, ctime INTEGER, store BLOB, loss INTEGER,
-    parent INTEGER, next_cookie INTEGER, entries INTEGER, torn INTEGER NOT NULL DEFAULT 0);
+    parent INTEGER, next_cookie INTEGER, entries INTEGER, torn INTEGER NOT NULL DEFAULT 0, volume INTEGER);
 CREATE INDEX pending ON object (directory, residue) WHERE state = 0;
 CREATE TABLE entry (
     dir INTEGER, name BLOB, obj INTEGER, type INTEGER, cookie INTEGER, PRIMARY KEY (dir, name)) WITHOUT ROWID;
@@ -133,8 +133,9 @@ class ScanDatabase:
         """Record the attributes of an object that is not a directory."""
         seen = (attributes.type, attributes.nlink, signed(attributes.size), signed(attributes.ctime), attributes.store)
         self._db.execute(
-            "UPDATE object SET state = 1, type = ?, nlink = ?, size = ?, ctime = ?, store = ?, loss = ? WHERE id = ?",
-            (*seen, attributes.loss, obj),
+            "UPDATE object SET state = 1, type = ?, nlink = ?, size = ?, ctime = ?, store = ?, loss = ?, volume = ? "
+            "WHERE id = ?",
+            (*seen, attributes.loss, signed(attributes.extension.volume), obj),
         )
 
     def take_directory(self, obj: int, attributes: Attributes, header: DirectoryHeader, torn: bool) -> None:
@@ -146,8 +147,8 @@ class ScanDatabase:
         counted = (signed(header.parent), signed(header.next_cookie), header.entries)
         self._db.execute(
             "UPDATE object SET state = 1, type = ?, nlink = ?, ctime = ?, parent = ?, next_cookie = ?, entries = ?, "
-            "torn = ? WHERE id = ?",
-            (*seen, *counted, torn, obj),
+            "torn = ?, volume = ? WHERE id = ?",
+            (*seen, *counted, torn, signed(attributes.volume), obj),
         )
 
     def take_entries(self, where: int, via: int, entries: Sequence[tuple[bytes, Entry]]) -> None:

@@ -351,7 +351,9 @@ async def test_without_a_place_for_them_orphans_are_left(bench: Bench, tree: dic
     await bench.make(ROOT, b"lost+found")
     bench.spoil.drop(tree["a"], b"g")
     report = await bench.check(repair=True)
-    assert [fault.why for fault in report.faults] == ["/lost+found cannot be used: it is not a directory owned by root"]
+    assert [fault.why for fault in report.faults] == [
+        "/lost+found cannot be used: it is not a directory owned by root, or it is a volume"
+    ]
     assert report.left == 1
 
 
@@ -360,7 +362,9 @@ async def test_nobody_gets_orphans_by_making_a_place_for_them(bench: Bench, tree
     mine = await bench.make_dir(ROOT, b"lost+found", ALICE)
     bench.spoil.drop(tree["a"], b"g")
     report = await bench.check(repair=True)
-    assert [fault.why for fault in report.faults] == ["/lost+found cannot be used: it is not a directory owned by root"]
+    assert [fault.why for fault in report.faults] == [
+        "/lost+found cannot be used: it is not a directory owned by root, or it is a volume"
+    ]
     assert await bench.names(mine) == []
     await bench.service.setattr(ROOT_USER, ROOT, sattr3(uid=ALICE.uid))
     await bench.mended()
