@@ -93,7 +93,7 @@ def dump(
 
 
 def _print_summary(written: "DumpStats", is_snapshot: bool) -> None:
-    from qunfs.dump.copy import ASIDE
+    from qunfs.objects.fsck_methods import ASIDE
 
     directories = "1 directory" if written.directories == 1 else f"{written.directories} directories"
     say(f"{directories}, {counted(written.files, 'other object')}, {counted(written.names, 'name')}")

@@ -54,7 +54,7 @@ def load(
                 source.seek(start)
 
             async def work(core: "QuClient", _: "MetadataService") -> Load:
-                loading = Load(core, cluster.n, on_progress, of, cluster.key_fingerprint)
+                loading = Load(core, cluster.n, on_progress, of, cluster.key_fingerprint, cluster.protocol)
                 await loading.run(source)
                 return loading
 

@@ -15,6 +15,7 @@ from qunfs.nfs.types import fattr3
 from qunfs.objects import state as layout
 from qunfs.objects.codes import COOKIE_MAX, REPLICATED, ftype3
 from qunfs.objects.directory import is_dot, parse_name
+from qunfs.objects.fsck_methods import ASIDE
 from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id
 from qunfs.objects.invocation import Refusal
 from qunfs.objects.state import DIRECTORY_BYTES, Attributes, DirectoryHeader, Entry
@@ -49,7 +50,6 @@ NEW_DIRECTORIES_MAX: Final = 1024
 
 Without a limit, a user could keep a dump from finishing by creating directories forever.
 """
-ASIDE: Final = b".moved-during-snapshot"
 _DIRECTORY: Final = int(ftype3.NF3DIR)
 _TOGETHER: Final = 1024
 
@@ -85,8 +85,8 @@ def _row_of(attributes: fattr3) -> bytes:
     # A dump omits the data-loss flag and the request that writers pause, both kept in rdev.
     if attributes.loss or attributes.pause_ms:
         rdev = (0, 0)
-    holes = attributes.holes
-    return Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation, holes).pack()
+    rest = (attributes.holes, *attributes.extension)
+    return Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation, *rest).pack()
 
 
 class NamespaceCopy(ScanDatabase):
@@ -199,6 +199,10 @@ class NamespaceCopy(ScanDatabase):
         """Return whether any file has a root hash, that is, replicated contents other than zeros."""
         query = "SELECT 1 FROM copied c JOIN object o USING (id) WHERE o.store = ? AND length(c.target) LIMIT 1"
         return bool(self.rows(query, REPLICATED))
+
+    def has_extensions(self) -> bool:
+        """Return whether any object lies in a volume or has an ACL."""
+        return any(row and layout.split_row(row)[1] for (row,) in self.each("SELECT attributes FROM copied"))
 
     # ---- rereading changed objects
 

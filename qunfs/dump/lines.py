@@ -17,7 +17,7 @@ from qunfs.objects.directory import is_dot, parse_name
 from qunfs.objects.dump_loading import parse_attributes
 from qunfs.objects.ids import is_directory, is_valid
 from qunfs.objects.invocation import Refusal
-from qunfs.objects.state import DIRECTORY_BYTES, FIRST_COOKIE, Attributes
+from qunfs.objects.state import DIRECTORY_BYTES, FIRST_COOKIE, Attributes, Extension
 
 __getattr__ = attributes_of(__name__)
 
@@ -55,6 +55,8 @@ class Header(NamedTuple):
     made: str
     key_fingerprint: bytes | None = None
     """Fingerprint of the key for the replicated contents.  None if there are none, and in dumps of earlier releases."""
+    protocol: int = 0
+    """The protocol that a cluster needs to load the dump, or 0 if any will do."""
 
 
 class ObjectMetadata(NamedTuple):
@@ -102,7 +104,8 @@ def as_argument(attributes: Attributes) -> tuple[object, ...]:
     """Convert attributes to the tuple that the replicas' ``load`` methods take."""
     a = attributes
     numbers = (a.type, a.mode, a.nlink, a.uid, a.gid, a.size, *a.rdev)
-    return (*numbers, a.atime, a.mtime, a.ctime, a.store, a.generation, *([a.holes] if a.holes else []))
+    optional = [a.holes, *a.extension] if any(a.extension) else [a.holes] * bool(a.holes)
+    return (*numbers, a.atime, a.mtime, a.ctime, a.store, a.generation, *optional)
 
 
 Line = Header | Directory | EntryLine | TrailerLine
@@ -132,7 +135,8 @@ def _fields(line: Line) -> dict[str, Any]:
         return {**first, **_item(line.item)}
     if isinstance(line, Header):
         key = {} if line.key_fingerprint is None else {"key_fingerprint": line.key_fingerprint.hex()}
-        return {"format": FORMAT, "dump": str(UUID(bytes=line.dump)), "made": line.made, **key}
+        needs = {"protocol": line.protocol} if line.protocol else {}
+        return {"format": FORMAT, "dump": str(UUID(bytes=line.dump)), "made": line.made, **key, **needs}
     return {"end": True, **line._asdict()}
 
 
@@ -156,6 +160,8 @@ def _item(item: ObjectMetadata) -> dict[str, Any]:
         found["target"] = _text(item.target)
     for name in ("atime", "mtime", "ctime"):
         found[name] = _time(getattr(attributes, name))
+    if attributes.volume:
+        found["volume"] = _id(attributes.volume)
     if item.xattrs:
         found["xattrs"] = [[_text(name), _text(value)] for name, value in item.xattrs]
     return found
@@ -266,7 +272,7 @@ def _parse_header(fields: _Fields) -> Header:
     key = bytes.fromhex(fields.matching("key_fingerprint", _FINGERPRINT)[0]) if "key_fingerprint" in fields else None
     made = fields.take("made", str)
     made.encode()  # JSON allows lone surrogates, which could not be printed.
-    return Header(UUID(fields.take("dump", str)).bytes, made, key)
+    return Header(UUID(fields.take("dump", str)).bytes, made, key, fields.take("protocol", int, 0))
 
 
 def _parse_end(fields: _Fields) -> TrailerLine:
@@ -310,5 +316,6 @@ def _parse_item(fields: _Fields, obj: int, kind: ftype3, links: int) -> ObjectMe
     times = fields.time("atime"), fields.time("mtime"), fields.time("ctime")
     xattrs = tuple([(_bytes(name), _bytes(value)) for name, value in fields.take("xattrs", list, [])])
     major, minor = device
-    numbers = (int(kind), mode, links, uid, gid, size, major, minor, *times, store, generation, holes)
+    extension = Extension(fields.id("volume") if "volume" in fields else 0)
+    numbers = (int(kind), mode, links, uid, gid, size, major, minor, *times, store, generation, holes, *extension)
     return ObjectMetadata(parse_attributes(obj, numbers, target), target, xattrs)

@@ -32,6 +32,7 @@ from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.scan.walk import SUPERUSER
 
 LINE_BYTES_MAX: Final = 1 << 20
@@ -166,7 +167,7 @@ class Load:
     """A loader of one dump into a cluster.
 
     ``of`` is text with the total number of names, for progress messages.  ``key_fingerprint`` identifies the cluster's
-    contents key.
+    contents key, and ``protocol`` is the cluster's protocol.
     """
 
     def __init__(
@@ -176,9 +177,10 @@ class Load:
         on_progress: Callable[[str], None],
         of: str = "",
         key_fingerprint: bytes | None = None,
+        protocol: int = PROTOCOL,
     ) -> None:
         self._core, self._n, self._on_progress = core, n, on_progress
-        self._of, self._key_fingerprint = of, key_fingerprint
+        self._of, self._key_fingerprint, self._protocol = of, key_fingerprint, protocol
         self.names_key = False
         """True if the dump's header identifies the contents key that it needs."""
         self._batches = [_Batch() for _ in range(n)]
@@ -248,6 +250,11 @@ class Load:
 
     async def _begin(self, header: Header) -> None:
         _require_key(header, self._key_fingerprint)
+        if header.protocol > self._protocol:
+            raise LocalError(
+                f"this dump has volumes or ACLs that need protocol {header.protocol}, and the cluster uses "
+                f"{self._protocol}; first finish the upgrade: qunfs upgrade DIR --finish"
+            )
         self.names_key = header.key_fingerprint is not None
         try:
             status, _ = await self._update("load.begin", [ROOT], pack(header.dump))

@@ -18,7 +18,7 @@ from qunfs.dump.writing import DumpStats, Writer
 from qunfs.mirror.namespace import Mirror, MirrorClient
 from qunfs.protocol.model.change_feed_pages import ID_BYTES
 from qunfs.protocol.model.operation import QueryUpdate
-from qunfs.protocol.model.protocol_numbers import FIRST, MIRRORS
+from qunfs.protocol.model.protocol_numbers import FIRST, MIRRORS, SHARING
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.scan.object_lists import Replicas
 
@@ -76,5 +76,6 @@ async def write_copy(
 ) -> DumpStats:
     """Write a copy of a namespace to a file as a new dump."""
     made = datetime.now(UTC).isoformat(timespec="seconds")
-    header = Header(uuid4().bytes, made, key_fingerprint if copy.has_roots() else None)
+    protocol = SHARING if copy.has_extensions() else 0
+    header = Header(uuid4().bytes, made, key_fingerprint if copy.has_roots() else None, protocol)
     return await Writer(copy, file, on_progress, moment).write(header)

@@ -16,7 +16,7 @@ from qunfs.dump.copy import NamespaceCopy
 from qunfs.dump.lines import Directory, EntryLine, Header, Line, ObjectMetadata, TrailerLine, as_argument, pack_line
 from qunfs.objects.codes import COOKIE_MAX, LINK_MAX, XATTRS_BYTES_MAX, ftype3
 from qunfs.objects.dump_loading import parse_attributes
-from qunfs.objects.ids import ROOT, is_directory
+from qunfs.objects.ids import ROOT, is_directory, is_valid
 from qunfs.objects.invocation import Refusal
 from qunfs.objects.state import DIRECTORY_BYTES, FIRST_COOKIE, Attributes, unpack_attributes, xattr_key
 from qunfs.protocol.model.errors import LocalError
@@ -105,7 +105,10 @@ class LineGenerator:
             return parse_attributes(obj, as_argument(attributes), b"")
         except Refusal:
             self.written.mended += 1
-            return Attributes(_DIRECTORY, 0o700, 2, 0, 0, DIRECTORY_BYTES, (0, 0), 0, 0, 0, b"", 0)
+            volume = attributes.volume
+            if ROOT in (obj, volume) or not (is_valid(volume) and is_directory(volume)):
+                volume = 0
+            return Attributes(_DIRECTORY, 0o700, 2, 0, 0, DIRECTORY_BYTES, (0, 0), 0, 0, 0, b"", 0, volume=volume)
 
     def _names(self, where: int) -> Iterator[EntryLine]:
         """Yield a directory's entries in cookie order, reassigning duplicate cookies."""

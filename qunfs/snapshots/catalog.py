@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from qunfs.base.formatting import counted, moment_text
 from qunfs.blocks.encryption import ContentsCipher, Damaged
 from qunfs.blocks.messages import CatalogRow
-from qunfs.dump.copy import ASIDE
+from qunfs.objects.fsck_methods import ASIDE
 from qunfs.protocol.model.errors import LocalError
 from qunfs.snapshots.table import DEPTH_MAX, SnapshotReader
 from qunfs.upkeep import notices
