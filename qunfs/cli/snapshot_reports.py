@@ -130,7 +130,12 @@ def tell_restored(snapshot: Snapshot, done: RestoreResult, is_in_place: bool, dr
         say(f"{_MIXING_WARNING}\n" * done.plan.mixes + f"dry run from snapshot {snapshot}: nothing was changed")
         return
     for path in done.unlinked[:_REASONS_SHOWN]:
-        say(f"warning: {path} is no longer a hard link to its names outside the restored path")
+        say(f"warning: {path} is no longer a hard link to its names outside the restored path or its volume")
+    for path in done.volumes:
+        say(
+            f"the volume {path} has a new id; for each client that is still confined to the old one, run: "
+            f"qunfs client remove DIR NAME && qunfs client add DIR NAME --volume {shlex.quote(path)}"
+        )
     for path, why in list(done.reasons.items())[:_REASONS_SHOWN]:
         print(f"{path}: {why}")
     outcome = f"{done.made:,} restored, {done.replaced:,} replaced, {done.unchanged:,} unchanged, {done.left:,} left"

@@ -11,7 +11,7 @@ from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import ROOT, is_directory
 from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
-from qunfs.snapshots.restoring import Destination, Restore
+from qunfs.snapshots.restoring import DRAFT, Destination, Restore
 from qunfs.snapshots.tree_diff import Change, Path, list_directory, pairs, path_text
 
 KEPT: Final = b".replaced-"
@@ -29,7 +29,7 @@ class ExactRestore(Restore):
     _is_exact = True
 
     def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:
-        self._keeps_top = is_directory(old) and there in (ROOT, *self.mounted)
+        self._keeps_top = is_directory(old) and (there in (ROOT, *self.mounted) or self._live.is_volume(there))
         self._kept_earlier = {name for name, obj in self._live.entries(there) if self._is_kept(old, name, obj)}
         for change in found:
             if self._keeps_top and change.kind == "added" and change.path[len(target)] in self._kept_earlier:
@@ -41,10 +41,23 @@ class ExactRestore(Restore):
             was, now = self._old.item(a), self._live.item(b)
             if was and now and (is_local(was.attributes) or (a in self._damaged and was.target != now.target)):
                 raise LocalError(f"{path_text(names)}: the snapshot lacks its contents; move it away, or use --to")
+            if self._live.is_volume(b) and self._replaces(names[len(target) :]):
+                raise LocalError(
+                    f"{path_text(names)} is a volume, and its clients would stay in the replaced tree; restore "
+                    "volumes and the paths beside them one by one, or use --overwrite or --to"
+                )
         self._links.clear()  # These hard links point into the tree that will be replaced.
 
+    def _is_unchanged(self) -> bool:
+        return not self.done.plan.names and self._live.is_complete()
+
+    def _replaces(self, below: Path) -> bool:
+        """Return whether the live object at a path relative to the target is in use and will be moved aside."""
+        stays = self._keeps_top and (not below or below[0] in self._kept_earlier)
+        return not (stays or self._is_unchanged() or any(name.startswith(DRAFT) for name in below))
+
     async def _restore(self, old: int, place: Destination) -> None:
-        if not place.there or (not self.done.plan.names and self._live.is_complete()):
+        if not place.there or self._is_unchanged():
             await super()._restore(old, place)
         elif self._keeps_top:
             await self._swap_entries(old, place.there, place)

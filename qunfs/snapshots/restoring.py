@@ -77,10 +77,12 @@ class RestoreResult:
     reasons: dict[str, str] = field(default_factory=dict)
     """Map from path to the reason why it was skipped or is unreadable.  Limited to the first ``_LISTED_MAX`` paths."""
     unlinked: list[str] = field(default_factory=list)
-    """Restored files that are no longer hard-linked to their other names outside the restored tree."""
+    """Restored files that are no longer hard-linked to their other names outside the restored tree or their volume."""
     kept: str | None = None
     """Path to which an exact restore has moved the replaced files."""
     plan: Plan = field(default_factory=Plan)
+    volumes: list[str] = field(default_factory=list)
+    """Restored volumes that have a different id than in the snapshot, so that their clients must be added again."""
 
 
 class Destination(NamedTuple):
@@ -249,6 +251,7 @@ class Restore:
         await self._old.reader.alone(old)
         self._path, place = list(path[:-1]), Destination(where, path[-1])
         obj = await self._draft_directory(old, place)
+        await self._restore_volume(old, obj, place)
         self._path.append(place.name)
         await self._finish_directory(old, obj, place)
         return obj
@@ -280,8 +283,20 @@ class Restore:
             self._skip(place, DIFFERS)
             return None
         obj = place.there if place.there and is_directory(place.there) else await self._draft_directory(old, place)
+        await self._restore_volume(old, obj, place)
         self._path.append(place.name)
         return _DirectoryFrame(old, obj, place, self._old.entries(old))
+
+    async def _restore_volume(self, old: int, obj: int, place: Destination) -> None:
+        """Turn a directory that takes the place of a volume into a volume, before it gets any entries."""
+        if obj == old or not (self._is_in_place and self._old.is_volume(old)):
+            return
+        status = (await self._service.make_volume(SUPERUSER, obj)).status
+        if status in (nfsstat3.NFS3ERR_NOTEMPTY, nfsstat3.NFS3ERR_XDEV):
+            self._note(place, "it is no longer a volume; move it, or the volume around it, away and restore it again")
+        else:
+            self._check(status, place)
+            self.done.volumes.append(self._text(place))
 
     async def _draft_directory(self, old: int, place: Destination) -> int:
         """Create a directory under its temporary name, or reuse one left by an interrupted restore.  Return its id."""
@@ -359,9 +374,9 @@ class Restore:
                     made = await self._create(item, place.where, draft)
                 await self._fill(self._made(made, place), item, place)
                 if item.attributes.nlink > 1:
-                    self._links[old] = made.obj
-                    if self._is_in_place and self._old.has_other_names(old):
+                    if old in self._links or (self._is_in_place and self._old.has_other_names(old)):
                         self.done.unlinked.append(self._text(place))
+                    self._links[old] = made.obj
             await self._name(old, place if there else place._replace(there=None), 0 if there else RENAME_NOREPLACE)
 
     def _may_link(self, old: int) -> bool:
@@ -371,7 +386,7 @@ class Restore:
     async def _link(self, old: int, item: ObjectMetadata, place: Destination, draft: bytes) -> bool:
         """Create the temporary name ``draft`` as a hard link to an already restored or surviving file.
 
-        Return False if there is no such file.
+        Return False if there is no such file, or if it lies in another volume.
         """
         if item.attributes.nlink > 1 and old not in self._links and self._is_in_place:
             await self._live.reader.alone(old)
@@ -380,7 +395,10 @@ class Restore:
         if old not in self._links:
             return False
         await self._service.remove(SUPERUSER, place.where, draft)
-        self._check((await self._service.link(SUPERUSER, self._links[old], place.where, draft)).status, place)
+        status = (await self._service.link(SUPERUSER, self._links[old], place.where, draft)).status
+        if status is nfsstat3.NFS3ERR_XDEV:
+            return False
+        self._check(status, place)
         return True
 
     async def _create(self, item: ObjectMetadata, where: int, name: bytes) -> CREATE3res:

@@ -93,6 +93,10 @@ class SubtreeCopy(NamespaceCopy):
             return ObjectMetadata(unpack_attributes(row), target or b"", tuple(xattrs))
         return None
 
+    def is_volume(self, obj: int | None) -> bool:
+        """Return whether an object is the top directory of a volume."""
+        return bool(self.rows("SELECT 1 FROM object WHERE id = ? AND state = 1 AND volume = id", obj))
+
     def roots(self) -> Iterator[tuple[int, bytes]]:
         """Yield the id and root hash of each file that has blocks."""
         return self.each(

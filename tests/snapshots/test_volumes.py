@@ -1,0 +1,120 @@
+"""Volumes survive restores, dumps of snapshots and resizes."""
+
+import secrets
+
+import pytest
+import trio
+
+from qunfs.daemons.snapshot_access import open_snapshot
+from qunfs.driver.client import open_client
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import nfsstat3, sattr3
+from qunfs.objects import REGISTRY
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import LocalError, OperationRefused
+from qunfs.scan.walk import SUPERUSER
+from qunfs.snapshots.tree_diff import follow, parse_path
+from tests.resize.test_blocks import resized_by_command
+from tests.snapshots.site import Site, remove_all, running
+from tests.snapshots.test_exact import add_link, below, without_kept
+from tests.upkeep.house import User, said_here
+
+
+async def make_volume(user: User, path: str) -> int:
+    obj = ROOT
+    for name in parse_path(path):
+        await user.service.mkdir(SUPERUSER, obj, name, sattr3(mode=0o755))
+        obj = (await user.service.find(SUPERUSER, obj, name)).object
+    assert (await user.service.make_volume(SUPERUSER, obj)).status is nfsstat3.NFS3_OK
+    return obj
+
+
+def plant_volume(site: Site) -> int:
+    """Create the volume /t/v with the hard links a and d/b, take a snapshot, and return the volume's id."""
+
+    async def fill(user: User) -> None:
+        inner = (await user.service.mkdir(SUPERUSER, top, b"d", sattr3(mode=0o755))).obj
+        linked = (await user.service.symlink(SUPERUSER, top, b"a", sattr3(), b"target")).obj
+        await user.service.link(SUPERUSER, linked, inner, b"b")
+
+    top = site.do(make_volume, "/t/v")
+    site.do(fill)
+    site.take()
+    return top
+
+
+async def volume_of(user: User, path: str) -> int:
+    obj = (await follow(user.survey.core, parse_path(path)))[path.count("/")]
+    return (await user.service.getattr(SUPERUSER, obj)).obj_attributes.extension.volume
+
+
+def restore(site: Site, words: str, code: int = 0) -> dict:
+    return site.json("snapshot restore", "latest", *words.split(), code=code)
+
+
+async def check_confined(site: Site) -> None:
+    site.reread()
+    async with open_client(site.cluster, "ann", REGISTRY) as core:
+        service = MetadataService(core, site.cluster.n, secrets.randbits)
+        assert (await service.lookup(SUPERUSER, service.root, b"a")).obj_attributes.nlink == 2
+        with pytest.raises(OperationRefused):
+            await service.getattr(SUPERUSER, ROOT)
+
+
+def test_a_live_volume_keeps_its_id(small: Site) -> None:
+    top, before = plant_volume(small), small.live()
+    assert restore(small, "/ --exact")["kept"] is None
+    for words in ("/", "/t --overwrite", "/t/v", "/t/v/d --exact", "/t/v --exact"):
+        small.do(remove_all, top)
+        small.do(lambda user: user.service.mkdir(SUPERUSER, top, b"d", sattr3(mode=0o755)))
+        assert restore(small, words)["volumes"] == []
+        assert small.do(volume_of, "/t/v/d/b") == top
+    after = small.live()
+    assert without_kept(after) == before
+    for path in ("/", "/t"):
+        assert "/t/v is a volume" in small.text("snapshot restore", "latest", path, "--exact", code=1)
+    assert small.live() == after
+    small.text("fsck")
+
+
+def test_a_removed_volume_becomes_a_new_one(small: Site) -> None:
+    top = plant_volume(small)
+    for words in ("/t/v", "/t/v/d/b", "/ --exact"):
+        small.do(remove_all)
+        assert "--volume /t/v" in small.text("snapshot restore", "latest", *words.split())
+        assert small.do(volume_of, "/t/v/d/b") == small.do(make_volume, "/t/v") != top
+    small.do(remove_all)
+    small.do(make_volume, "/t/v/other")
+    assert "no longer a volume" in restore(small, "/t/v", code=4)["reasons"]["/t/v"]
+
+
+def test_copies_join_the_volume_of_their_destination_and_links_end_at_its_border(small: Site) -> None:
+    small.planted()
+    small.do(add_link, b"f", b"f")
+    plant_volume(small)
+    other = small.do(make_volume, "/w/d")
+    assert restore(small, "/ --to /w --overwrite")["unlinked"] == ["/w/f"]
+    restore(small, "/t/v --to /w/d/v --exact")
+    assert [small.do(volume_of, path) for path in ("/w/t/v/a", "/w/d/large", "/w/d/v/a")] == [0, other, other]
+    after = small.live()
+    assert below(after, "/w/d/large") == below(after, "/d/large")
+    assert small.then(small.take()) == after
+    small.text("fsck")
+
+
+def test_a_client_is_confined_after_a_load_and_a_resize(small: Site, tmp_path) -> None:
+    plant_volume(small)
+    small.text("dump", tmp_path / "live")
+    small.text("dump", tmp_path / "old", "--snapshot", "latest")
+    assert (tmp_path / "live").read_text().splitlines()[1:-1] == (tmp_path / "old").read_text().splitlines()[1:-1]
+    with running(0) as site, resized_by_command(site) as resize:
+        said_here("load", tmp_path / "old", site.cluster.directory)
+        site.text("client add", "ann", "--volume", "/t/v")
+        trio.run(check_confined, site)
+        for command, *words in (["snapshot take"], ["snapshot list"], ["snapshot restore", "latest", "/"]):
+            with pytest.raises(LocalError, match="confined"):
+                site.text(command, *words, "--client", "ann")
+        with pytest.raises(LocalError, match="confined"):
+            trio.run(open_snapshot(site.cluster, "ann", "latest", print).__aenter__)
+        resize(0)
+        trio.run(check_confined, site)
