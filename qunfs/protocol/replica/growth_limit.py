@@ -26,7 +26,7 @@ _REFUNDED_BYTES: Final = 2048
 """Bytes that one update can free for a full refund.  Further ones count half, because old versions still hold them."""
 _PENDING_MAX: Final = 4096
 _NOTE: Final = b"growth %d"
-_ACCOUNT: Final = struct.Struct(">dqq")
+_ACCOUNT: Final = struct.Struct(">dqqd")
 
 
 def daily_allowance(quota_bytes: int | None) -> int:
@@ -54,13 +54,15 @@ def cost_of(own: Sequence[ReplicaHistory], views: Mapping[int, Overlay]) -> tupl
 class _Account:
     """One client's bucket level at the wall-clock time ``at_ns``, and the net total that it has ever added."""
 
-    __slots__ = ("at_ns", "level", "total")
+    __slots__ = ("at_ns", "level", "total", "uncharged")
 
     def __init__(self, note: bytes) -> None:
-        stored = _ACCOUNT.unpack(note) if len(note) == _ACCOUNT.size else (0.0, 0, 0)
+        stored = _ACCOUNT.unpack(note) if len(note) == _ACCOUNT.size else (0.0, 0, 0, 0.0)
         self.level: float = stored[0]
         self.at_ns: int = stored[1]
         self.total: int = stored[2]
+        self.uncharged: float = stored[3]
+        """Bytes that this replica has fetched from its peers for the client.  They drain like the level."""
 
 
 class GrowthLimit:
@@ -98,6 +100,17 @@ class GrowthLimit:
                 del self._pending[next(iter(self._pending))]
         return True
 
+    def fetched(self, asker: int, rows: int, size: int, wall_ns: int) -> None:
+        """Withhold refunds for rows that a client's request made this replica fetch, and that were never charged here.
+
+        Otherwise a client could empty its bucket by adding rows at the other replicas, and removing them at all.
+        Charging for them instead would stop a correct client whenever a spare server takes over its objects.
+        """
+        if rows and self._is_confined(asker):
+            for client, rights in self._rights.items():
+                if rights.volume == self._rights[asker].volume:
+                    self._drained(client, wall_ns).uncharged += size + rows * _ROW_BYTES
+
     def refresh(self, wall_ns: int) -> None:
         """Apply the time that has passed, and any change of rights or quotas."""
         for client in {client for client, rights in self._rights.items() if rights.volume} | self.exhausted:
@@ -119,14 +132,18 @@ class GrowthLimit:
         account = self._accounts.get(client)
         if account is None:
             account = self._accounts[client] = _Account(self._store.note(_NOTE % client))
-        days = max(0, wall_ns - account.at_ns) / _DAY_NS
-        account.level, account.at_ns = max(0.0, account.level - days * self._allowance(client)), wall_ns
+        drained = max(0, wall_ns - account.at_ns) / _DAY_NS * self._allowance(client)
+        account.level, account.at_ns = max(0.0, account.level - drained), wall_ns
+        account.uncharged = max(0.0, account.uncharged - drained)
         return account
 
     def _charge(self, client: int, charge: int, growth: int, wall_ns: int) -> None:
         account = self._drained(client, wall_ns)
-        account.level, account.total = max(0.0, account.level + charge), max(0, account.total + growth)
-        self._store.set_note(_NOTE % client, _ACCOUNT.pack(account.level, wall_ns, account.total), can_wait=True)
+        withheld = min(account.uncharged, float(max(0, -charge)))
+        account.uncharged -= withheld
+        account.level, account.total = max(0.0, account.level + charge + withheld), max(0, account.total + growth)
+        note = _ACCOUNT.pack(account.level, wall_ns, account.total, account.uncharged)
+        self._store.set_note(_NOTE % client, note, can_wait=True)
         self._classify(client, account)
 
     def _classify(self, client: int, account: _Account) -> None:

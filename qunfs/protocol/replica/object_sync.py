@@ -105,6 +105,8 @@ class Job:
     rows: dict[bytes, bytes | None] = field(default_factory=dict)
     size: int = 0
     """Bytes held in ``rows``."""
+    fetched_rows: int = 0
+    fetched_bytes: int = 0
     building: Building | None = None
     """The partial version in the store, once it has become too large for memory."""
     after: bytes = b""
@@ -434,6 +436,8 @@ class Synchroniser:
                 # The requests that wait for this job will rerun and wait for the other one.
                 return self._finish(key, job, success=True)
         self.bytes += size
+        job.fetched_rows += len(rows)
+        job.fetched_bytes += size
         if job.building is not None:
             self._store.extend(job.building, rows)
         else:

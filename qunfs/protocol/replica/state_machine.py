@@ -757,6 +757,7 @@ class Replica:
     def _resume(self, finished: Finished, now: float, wall_ns: int) -> list[Send]:
         """Handle a finished sync job, and rerun the requests that were parked on it."""
         job = finished.job
+        self.growth.fetched(job.asker, job.fetched_rows, job.fetched_bytes, wall_ns)
         if self._beginning is not None:
             self._beginning.fetched(job.obj, job.target, now, wall_ns)
         if job.record is not None:
