@@ -76,9 +76,10 @@ class ReplicaStore(VersionStore):
         self.checkpoint_s_max = max(self.checkpoint_s_max, time.monotonic() - began)
 
     def sizes(self) -> dict[str, int]:
-        """Return ``bytes_used`` (live pages and log records) and ``bytes_on_disk``.  Raises StorageError."""
+        """Return ``bytes_used`` (live pages and log), ``bytes_on_disk`` and ``bytes_free``.  Raises StorageError."""
         used, on_disk = self._disk.sizes()
-        return {"bytes_used": used, "bytes_on_disk": on_disk}
+        disk = os.fstatvfs(self._lock)
+        return {"bytes_used": used, "bytes_on_disk": on_disk, "bytes_free": disk.f_bavail * disk.f_frsize}
 
     def room(self) -> Room:
         """Return the level of free space, counting only preallocated space and allocating more if possible.
