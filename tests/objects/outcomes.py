@@ -18,7 +18,7 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, new_id, type_of
 from qunfs.objects.lock_names import mailbox_of, revocation_list_of
 from qunfs.objects.locks import PUBLISH
-from qunfs.objects.revocations import GUARDED, UNLESS, guard_of
+from qunfs.objects.revocations import GUARDED, UNLESS
 from qunfs.objects.state import ACCESS, unpack_attributes, unpack_header
 from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object, new_lease, next_serial, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -334,7 +334,7 @@ def _access() -> bytes:
 
 
 def _guarded(method: str, tree: Tree) -> tuple[Any, ...]:
-    return guard_of(0, [_mostly([CLAIMS[0][:-1] + b"x"], CLAIMS) + _access()]), *ARGUMENTS[method](tree)
+    return bytes(8) + _mostly([CLAIMS[0][:-1] + b"x"], CLAIMS) + _access(), *ARGUMENTS[method](tree)
 
 
 ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
@@ -402,6 +402,7 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "once.find": lambda _: (_tag(), _mostly([START_NS], VALUES)),
     **{f"once.{method}": partial(_tagged, method) for method in receipts.METHODS},
     "topo.fetch": _nothing,
+    "volume.make": _nothing,
 }
 """Arguments of the right shape, by method."""
 
