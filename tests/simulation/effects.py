@@ -84,6 +84,8 @@ SIGNS: Final[dict[str, Sign]] = {
     "rogue purposeful": _ACCEPTED,
     "rogue haphazard": _ACCEPTED,
     "rogue split": _ACCEPTED,
+    "rogue trespass": _ACCEPTED,
+    "rogue spy": _counted("queries"),
     "rogue siege": _ACCEPTED,
     "rogue adopt": lambda server, _: (server.replica.counters.get("adopted", 0), len(server.replica._sync)),
     "rogue replay": _counted("repeated", "answered", "method", "barrier", "copy"),

@@ -102,9 +102,12 @@ class FilesClient(ClientNode):
         name = f"{self._name}.{self._operations}"
         procedure = self.world.journal.begin(name, drawn, self.world.clock.now)
         self.world.trace(f"{self.address} begins {name} {self.world.describe(procedure)}")
-        service = _Service(Core(), self.world.quorums.n, self.chance, procedure)
+        service = _Service(self._core(), self.world.quorums.n, self.chance, procedure)
         self._go_on(procedure, _coroutine(drawn, service), None)
         self._settle()
+
+    def _core(self) -> Core:
+        return Core()
 
     def _go_on(self, procedure: Procedure, running: Coroutine[Asked, Any, tuple[Any, Any]], answer: Any) -> None:
         """Run a procedure up to the next thing that it asks for."""

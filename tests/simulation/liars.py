@@ -63,7 +63,7 @@ class Liar(Server):
         self._choose_character()
         self._stores = [WatchedStore(MemoryRows(), world.limits, world.genesis) for _ in range(1 + self.twins)]
         self._lives = [
-            Replica(index, world.quorums, self.authenticator, world.registry, store, world.rights, world.limits)
+            Replica(index, world.quorums, self.authenticator, world.registry, store, self.known_rights(), world.limits)
             for store in self._stores
         ]
         self._forger = Forger(world.oracles, self.chance)

@@ -27,6 +27,7 @@ from tests.simulation.resizes import ResizeWorld
 from tests.simulation.siege import SiegeWorld
 from tests.simulation.snapshots import SnapshotWorld
 from tests.simulation.stories import STORIES
+from tests.simulation.volumes import VolumesWorld
 from tests.simulation.world import DEFAULT_WORKLOAD, Plan, World
 
 AHEAD: Final = 4
@@ -46,6 +47,7 @@ WORKLOADS: Final[dict[str, Callable[..., World | ResizeWorld]]] = {
     "outages": OutagesWorld,
     "resizes": ResizeWorld,
     "mirrors": MirrorWorld,
+    "volumes": VolumesWorld,
 }
 
 

@@ -143,6 +143,15 @@ _OF_MIRRORS: Final = (
     "repairs by the mirror",
     "queues at the start",
 )
+_OF_VOLUMES: Final = (
+    *(f"{family} updates refused" for family in ("attr", "dir", "lock", "fsck", "group", "chain")),
+    *("queries refused", "queries of named versions refused", "parents withheld"),
+    *("updates inside", "objects made by rogues", "top directories renamed", "rename XDEV", "link XDEV"),
+    *("procedures cut short", "repairs outside", "repairs outside by correct clients", "records vouched for by liars"),
+    *("connections of unknown clients", "requests of unknown clients", "reloads under load"),
+    *("queries answered by stale replicas", "updates accepted by stale replicas"),
+    *("updates one replica short", "updates through a repairable set"),
+)
 PATHS: Final = {
     "ledgers": SOMETIMES,
     "files": SOMETIMES + _OF_FILES,
@@ -156,6 +165,7 @@ PATHS: Final = {
     "outages": _OF_OUTAGES,
     "resizes": _OF_RESIZES,
     "mirrors": _OF_MIRRORS,
+    "volumes": _OF_VOLUMES,
 }
 """Rare paths by workload."""
 _OF_LIARS: Final = (*(vice for vice in VICES if vice != "sync"), *PERSONAS)
@@ -215,6 +225,7 @@ LIES: Final = {
     "outages": ("gone", "false tombstones", "false closings"),
     "resizes": (),
     "mirrors": (),
+    "volumes": ("forge", "answer", "claim", "false vouching", "rogue adopt", "rogue trespass", "rogue spy"),
 }
 """By workload, the lies that must take effect in it.  Each lie that there is belongs to one at least."""
 
