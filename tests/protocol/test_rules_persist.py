@@ -34,7 +34,7 @@ def service(done: list[str]) -> Any:
         return sends
 
     made.__dict__.update(
-        _replica=SimpleNamespace(step=act, tick=act, news=bytes),
+        _replica=SimpleNamespace(step=act, tick=act, news=bytes, growth=SimpleNamespace(changed=set())),
         _lost=set(),
         _store=SimpleNamespace(commit=lambda: done.append("commit"), damaged=()),
         _damaged_logged=0,
