@@ -63,13 +63,14 @@ async def note_end(registers: Registers, job: str, client: str, began: float, tr
 async def claim(registers: Registers, job: str, client: str, every_s: float) -> tuple[JobRecord, bool]:
     """Try to become the runner of a job that is due.  Return its record, and whether this process should run it now."""
     record = await current(registers, job, client)
-    if record.due(every_s) > time.time():
+    if record.due(every_s) > (began := time.time()):
         return record, False
     runner = f"process {os.getpid()} on {socket.gethostname()}"
     await write(registers, job, client, record._replace(runner=runner))
     await trio.sleep(min(_RACE_S, every_s / 4))
     record = await current(registers, job, client)
-    return record, record.runner in (runner, "?")
+    # A record that is still due is no competitor's claim: any client can write an old signed record back.
+    return record, record.runner in (runner, "?") or record.due(every_s) <= began
 
 
 @asynccontextmanager

@@ -46,10 +46,12 @@ async def read(
     signature, text = value[:_SIGNATURE_BYTES], value[_SIGNATURE_BYTES:]
     try:
         notice = shaped({**(defaults or {}), **json.loads(text)}, {**shape, "client": str, "at": int})
-        writer = registers.cluster.client(notice["client"]).index
+        writer = registers.cluster.client(notice["client"])
     except (ValueError, TypeError, KeyError, RecursionError, LocalError):
         return {}
-    is_genuine = registers.signatures.verifies(writer, _signed(name, text), signature)
+    if writer.volume and not name.startswith(f"mounts/{writer.name}/"):  # It could hide the losses that a scrub found.
+        return {}
+    is_genuine = registers.signatures.verifies(writer.index, _signed(name, text), signature)
     return notice if is_genuine and is_past(notice["at"]) else {}
 
 
