@@ -74,7 +74,7 @@ class _DirectQuerier:
         return results
 
     async def resolve(self, path: bytes) -> int:
-        obj, walked = ROOT, ""
+        obj, walked = self._core.volume or ROOT, ""
         for name in filter(None, path.split(b"/")):
             if not is_directory(obj):
                 raise LocalError(f"{walked}: not a directory (symbolic links are not followed)")

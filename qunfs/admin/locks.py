@@ -10,7 +10,7 @@ from qunfs.locks.claims import Claim, ClaimClient
 from qunfs.locks.ranges import END, Kind
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, ftype3, nfsstat3
-from qunfs.objects.ids import ROOT, is_directory
+from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
 
@@ -73,7 +73,7 @@ class LockAdmin:
         return [row for row in self._rows(obj, path, holders) if row["state"] != "waiting"]
 
     async def _resolve(self, path: bytes) -> tuple[int, bytes]:
-        obj, names = ROOT, [name for name in path.split(b"/") if name]
+        obj, names = self._service.root, [name for name in path.split(b"/") if name]
         for name in names:
             found = await self._service.lookup(SUPERUSER, obj, name)
             if found.status is not nfsstat3.NFS3_OK:

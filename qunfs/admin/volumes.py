@@ -1,38 +1,85 @@
 """Create the volumes to which clients are confined."""
 
 import os
+import shlex
 from collections.abc import Callable
 from typing import Final
 
 from qunfs.admin.session import run_as
-from qunfs.cluster import Cluster
-from qunfs.cluster.credentials import superuser_of
+from qunfs.cluster import Client, Cluster
+from qunfs.cluster.credentials import credentials_of
 from qunfs.driver.client import QuClient
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import nfsstat3, sattr3
+from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3
+from qunfs.objects.codes import NAME_MAX
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.protocol_numbers import SHARING
 from qunfs.scan.walk import SUPERUSER
+from qunfs.upkeep.schedule import keeper_here
 
-_WAIT_S: Final = 30.0
+_WAIT_S: Final = 15.0
+_REASONS: Final = {
+    nfsstat3.NFS3ERR_NOTEMPTY: "is not empty; give a new directory, and move the files into it afterwards",
+    nfsstat3.NFS3ERR_NOSPC: "cannot be created, because the replicas' disks are full; free space there",
+}
 
 
-def make_volume(cluster: Cluster, path: str, on_progress: Callable[[str], None]) -> int:
-    """Return the id of the volume at a path, after creating it if necessary.  Raises LocalError."""
+def make_volume(cluster: Cluster, path: str, client: Client, say: Callable[[str], None]) -> int:
+    """Return the id of the volume at a path, after creating it if necessary.  Raises LocalError.
+
+    A new top directory belongs to a user for whom ``client`` may act.  An existing one keeps its owner.
+    """
+    names = [name for name in path.split("/") if name not in ("", ".")]
+    if not path.startswith("/") or ".." in names:
+        raise LocalError("--volume: give a path from the root of the file system without '..', such as /teams/ann")
+    if not names:
+        raise LocalError("--volume: the root cannot be a volume; give a directory below it, or omit --volume")
+    if any(len(os.fsencode(name)) > NAME_MAX for name in names):
+        raise LocalError(f"--volume: a name has {NAME_MAX} bytes at most; choose a shorter one")
+    if cluster.protocol < SHARING:
+        where = shlex.quote(str(cluster.directory))
+        raise LocalError(f"volumes need protocol {SHARING}; first finish the upgrade: qunfs upgrade {where} --finish")
+    if (admin := keeper_here(cluster)) is None:
+        raise LocalError(
+            "--volume needs the keys of an unconfined client that may write as root; run it where they are"
+        )
 
     async def make(_core: QuClient, service: MetadataService) -> int:
-        obj = service.root
-        for name in filter(None, os.fsencode(path).split(b"/")):
-            await service.mkdir(SUPERUSER, obj, name, sattr3(mode=0o755))
-            obj = (await service.find(SUPERUSER, obj, name)).object
-        if (await service.make_volume(SUPERUSER, obj)).status is not nfsstat3.NFS3_OK:
-            raise LocalError(f"--volume: {path} must be a new or empty directory outside all volumes")
+        obj, walked, owner = service.root, "", credentials_of(client)
+        for depth, name in enumerate(names, 1):
+            walked, is_top = f"{walked}/{name}", depth == len(names)
+            found = await _ensure_directory(service, obj, walked, owner if is_top else SUPERUSER)
+            if found.extension.volume and not is_top:
+                raise LocalError(f"--volume: {walked} is a volume, and volumes do not nest; give it, or a path outside")
+            obj = found.fileid
+        if (status := (await service.make_volume(SUPERUSER, obj)).status) is not nfsstat3.NFS3_OK:
+            raise _error(walked, status)
+        say(f"volume {obj} is {walked}, with owner {found.uid}:{found.gid} and mode {found.mode:o}")
+        if owner.uid and client.rights == "rw":
+            say(f"to let other users write there, run chown or chmod on it in a mount of {admin}")
         return obj
 
-    if cluster.protocol < SHARING:
-        raise LocalError(f"volumes need protocol {SHARING}; first finish the upgrade: qunfs upgrade DIR --finish")
-    volume = run_as(cluster, superuser_of(cluster, None, True).name, _WAIT_S, on_progress, make, View.REPLICAS)
+    volume = run_as(cluster, admin, _WAIT_S, say, make, View.PRESENT)
     if volume is None:
         raise LocalError("interrupted; no client was added")
     return volume
+
+
+async def _ensure_directory(service: MetadataService, parent: int, path: str, owner: Credentials) -> fattr3:
+    """Return the attributes of the last directory of a path, after creating it in ``parent`` if it is missing."""
+    name = os.fsencode(os.path.basename(path))
+    made = await service.mkdir(SUPERUSER, parent, name, sattr3(mode=0o755, uid=owner.uid, gid=owner.gid))
+    found = await service.lookup(SUPERUSER, parent, name)
+    if found.obj_attributes is None:
+        raise _error(path, made.status or found.status)
+    if found.obj_attributes.type is ftype3.NF3LNK:
+        raise LocalError(f"--volume: {path} is a symbolic link; give the path that it leads to")
+    if found.obj_attributes.type is not ftype3.NF3DIR:
+        raise LocalError(f"--volume: {path} is not a directory; choose another path")
+    return found.obj_attributes
+
+
+def _error(path: str, status: nfsstat3) -> LocalError:
+    return LocalError(f"--volume: {path} " + _REASONS.get(status, f"cannot be set up ({status.name}); try again"))

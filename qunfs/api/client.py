@@ -65,6 +65,8 @@ class Client:
         self._locks: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
         self.nfs: Final = MetadataService(core, core.cluster.n, secrets.randbits)
         """The file system's namespace, with one method for each NFSv3 procedure."""
+        self.root: Final = self.nfs.root
+        """The handle at which paths start: ``ROOT``, or the top of the volume to which this client is confined."""
 
     async def call(self, method: UserDefinedMethod[P, R], name: str, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run a query or an update on the object of this name, and return its result.  Wait until a quorum replies.
@@ -74,6 +76,8 @@ class Client:
         """
         if not isinstance(method, UserDefinedMethod):
             raise TypeError(f"{method!r} is neither a query nor an update of an ObjectType")
+        if self._core.volume:
+            raise OperationRefused("a client that is confined to a volume cannot use own types: connect as another")
         encoded(name, "the name of an object")
         arguments = packed([list(args), kwargs], "the list of arguments")
         if self._registry.find(method.trial, method.of._version) is None:

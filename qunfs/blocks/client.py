@@ -5,6 +5,7 @@ import errno
 import os
 import time
 from collections.abc import Callable, Mapping, Sequence
+from statistics import median_low
 from typing import Any
 
 import trio
@@ -25,7 +26,7 @@ from qunfs.blocks.messages import (
     Verb,
 )
 from qunfs.blocks.names import NAME_BYTES, SEALED_BYTES_MAX
-from qunfs.blocks.placing import lack_of_space, preference, usable_room
+from qunfs.blocks.placing import copies, lack_of_space, preference, usable_room
 from qunfs.blocks.request_queue import SILENT_S, BlockJob
 from qunfs.cluster import Cluster
 from qunfs.driver.base import ClientNetworkDriver
@@ -77,10 +78,16 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
     def room(self) -> tuple[int, int] | None:
         """Return the total and free bytes for file contents, or None if too few servers have reported.
 
-        The figures may be a few seconds old.  Servers on the same host are assumed to share a disk.
+        The figures may be a few seconds old.  Servers on the same host are assumed to share a disk.  A confined
+        client with a quota gets that quota, and what it can still use of it.
         """
         disks = len({server.host for server in self._cluster.servers})
-        return usable_room(self._cluster.quorums, disks, list(self._client.usages.values()))
+        quorums, usages, own = self._cluster.quorums, list(self._client.usages.values()), self._principal
+        room = usable_room(quorums, disks, usages)
+        if room is None or not own.volume or own.quota_bytes is None:
+            return room
+        used = median_low(usage.clients.get(own.index, 0) for usage in usages) * quorums.n // copies(quorums)
+        return own.quota_bytes, min(max(0, own.quota_bytes - used), room[1])
 
     def space(self) -> float:
         """Return how many bytes this client can still store, or infinity until enough servers have reported."""

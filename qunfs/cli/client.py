@@ -70,7 +70,7 @@ def list_clients(
     """List the clients and their rights.
 
     The list comes from this machine's cluster.toml; no replica is contacted.  "qunfs status" shows whether a newer
-    version of that file exists.
+    version of that file exists.  A volume's number is the inode number of its top directory, as "ls -i" shows it.
 
     \b
     Example:
@@ -99,6 +99,9 @@ def list_clients(
         table.add_row(row["name"], str(row["index"]), row["rights"], row["squash"], *ranges, limit, here)
     print(f"{cluster.directory / FILE_NAME} is version {cluster.version}")
     console().print(table)
+    for client in cluster.clients:
+        if client.volume:
+            print(f"{client.name} is confined to volume {client.volume}")
 
 
 def _row(cluster: "Cluster", client: "Client") -> dict[str, Any]:
@@ -107,7 +110,8 @@ def _row(cluster: "Cluster", client: "Client") -> dict[str, Any]:
     except (LocalError, OSError):
         has_keys = False
     fields = ("name", "index", "rights", "squash", "uids", "gids", "quota_bytes")
-    return {**{field: getattr(client, field) for field in fields}, "keys_here": has_keys}
+    volume = {"volume": str(client.volume)} if client.volume else {}  # Many JSON parsers would round such a number.
+    return {**{field: getattr(client, field) for field in fields}, "keys_here": has_keys, **volume}
 
 
 @app.command()
@@ -137,18 +141,20 @@ def add(
     """
     from qunfs.admin.membership_changes import require_newest
     from qunfs.admin.volumes import make_volume
-    from qunfs.cluster import config_updates, load
+    from qunfs.cluster import Client, config_updates
 
     directory, name = directory_and(first, second)
-    allowed = {"rights": rights.value, "squash": squash.value}
-    ranges = {
+    allowed: dict[str, Any] = {"rights": rights.value, "squash": squash.value}
+    allowed |= {
         field: _parse_id_range(f"--{field}", text)
         for field, text in (("uids", uids), ("gids", gids))
         if text is not None
     }
     require_newest(directory)
-    top = 0 if volume is None else make_volume(load(directory), volume, say)
-    cluster = config_updates.add_client(directory, name, **allowed, **ranges, volume=top)
+    if volume is not None:
+        cluster = config_updates.check_new_client(directory, name)
+        allowed["volume"] = make_volume(cluster, volume, Client(0, name, b"", **allowed), say)
+    cluster = config_updates.add_client(directory, name, **allowed)
     _apply_change(cluster, f"client {name} is added")
     where = shlex.quote(str(directory))
     say(f"next: qunfs mount {where} M --client {name}; for another machine: qunfs bundle {where} --client {name}")
@@ -218,6 +224,9 @@ def quota(
     Writes beyond the quota fail with EDQUOT.  Redundant copies of a block do not count.  Deleted data counts until gc
     marks it as garbage.
 
+    A client that is confined to a volume may also add a sixteenth of its quota in metadata each day (at least 4 MiB;
+    256 MiB without a quota), and then gets ENOSPC.  With local contents, that is the only effect of its quota.
+
     \b
     Example:
       qunfs client quota c carol --size 20G
@@ -227,12 +236,16 @@ def quota(
     """
     from qunfs.admin.membership_changes import require_newest
     from qunfs.cluster import config_updates
+    from qunfs.protocol.replica.growth_limit import daily_allowance
 
     directory, name = directory_and(first, second)
     limit = None if size.strip().lower() == "none" else _parse_quota(size)
     require_newest(directory)
     cluster = config_updates.set_quota(directory, name, limit)
-    _apply_change(cluster, f"client {name} may store {'any amount' if limit is None else f'{limit:,} bytes'}")
+    effects = [f"store {'any amount' if limit is None else f'{limit:,} bytes'}"] if cluster.replicates_contents else []
+    if cluster.client(name).volume:
+        effects.append(f"add {daily_allowance(limit):,} bytes of metadata a day")
+    _apply_change(cluster, f"client {name} may {' and '.join(effects)}")
 
 
 def _parse_quota(text: str) -> int:

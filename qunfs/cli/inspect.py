@@ -52,6 +52,8 @@ def inspect(
         target, cluster = _target(what), load(where)
     sight = with_client(cluster, client, lambda core: look_at(core, cluster.client(client), target))
     report = describe(cluster.quorums, sight)
+    authors = {int(record["timestamp"].split(".")[1]) for record in report["records"]}
+    report["clients"] = {one.index: one.name for one in cluster.clients if one.index in authors}
     print(json.dumps(report, indent=2) if as_json else "\n".join(lines(report)))
 
 

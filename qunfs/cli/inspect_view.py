@@ -130,7 +130,8 @@ def lines(told: JsonObject) -> Iterator[str]:
     """Yield the report as lines of text."""
     noun = "object" if told["type"] == "other" else told["type"]
     yield from wrapped(f"{noun} {told['id']}; preferred quorum: {named('replica', told['preferred_quorum'])}")
-    yield from ("", *_table(told), *wrapped(_LEGEND), "")
+    names = ", ".join(f"client {index} is {name}" for index, name in told.get("clients", {}).items())
+    yield from ("", *_table(told), *wrapped(_LEGEND), *wrapped(names), "")
     for sentence in _findings(told):
         yield from wrapped(sentence)
     yield ""

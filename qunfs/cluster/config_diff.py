@@ -81,6 +81,8 @@ def _compare(owner: str, old: _Table, new: _Table, brief: bool) -> Iterator[str]
             yield "has no resize under way" if name == "resize" else f"lacks {name}"
         elif key in _KEY_MATERIAL:
             yield f"has other keys for {owner or 'replicated contents'}"
+        elif key == "volume":
+            yield f"confines {owner} to volume {now}" if now else f"lets {owner} out of its volume, to reach all files"
         elif key == "replacement":
             yield f"replaces {owner}, whose data is then not used"
         else:

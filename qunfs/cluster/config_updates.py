@@ -70,7 +70,7 @@ def raise_protocol(directory: Path | str) -> Cluster:
 def set_quota(directory: Path | str, name: str, quota_bytes: int | None) -> Cluster:
     """Set a client's storage quota (None for unlimited), and return the changed cluster."""
     with _changing(directory) as cluster:
-        if not cluster.replicates_contents:
+        if not cluster.replicates_contents and not cluster.client(name).volume:
             raise LocalError("quotas are for replicated contents; turn those on with: qunfs contents enable")
         old = cluster.client(name)
         new = replace(old, quota_bytes=quota_bytes)
@@ -112,20 +112,33 @@ def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:
     """
     check_name(name)
     with _changing(directory) as cluster:
-        if any(client.name == name for client in cluster.clients):
-            raise LocalError(
-                f"client {name} already exists; choose another name, or give it new keys with: qunfs client rotate"
-            )
-        if len(cluster.clients) == CLIENTS_MAX:
-            raise LocalError(f"a cluster has {CLIENTS_MAX} clients at most; remove one first")
-        index = max(one.highest_index for one in (cluster, *fork_check.others(cluster).values())) + 1
-        if index > INDEX_MAX:
-            raise LocalError(f"no index follows {INDEX_MAX}: lower that index, or retired_index, in {FILE_NAME}")
+        index = _new_index(cluster, name)
         with _new_keys(cluster, cluster.directory / "clients" / name) as fresh:
             certificate_der = new_certificate(fresh, common_name(cluster.identity, Peer("client", index)))
             if cluster.replicates_contents:
                 give_key(fresh.parent, any_key(cluster))
             return commit(cluster, clients=(*cluster.clients, Client(index, name, certificate_der, **allowed)))
+
+
+def check_new_client(directory: Path | str, name: str) -> Cluster:
+    """Return the unchanged cluster, or raise LocalError if :func:`add_client` would refuse this name."""
+    check_name(name)
+    with _changing(directory) as cluster:
+        _new_index(cluster, name)
+        return cluster
+
+
+def _new_index(cluster: Cluster, name: str) -> int:
+    if any(client.name == name for client in cluster.clients):
+        raise LocalError(
+            f"client {name} already exists; choose another name, or give it new keys with: qunfs client rotate"
+        )
+    if len(cluster.clients) == CLIENTS_MAX:
+        raise LocalError(f"a cluster has {CLIENTS_MAX} clients at most; remove one first")
+    index = max(one.highest_index for one in (cluster, *fork_check.others(cluster).values())) + 1
+    if index > INDEX_MAX:
+        raise LocalError(f"no index follows {INDEX_MAX}: lower that index, or retired_index, in {FILE_NAME}")
+    return index
 
 
 def remove_client(directory: Path | str, name: str) -> Cluster:

@@ -13,6 +13,8 @@ def superuser_of(loaded: Cluster, name: str | None, changes: bool) -> Client:
     Raises LocalError if the client may not act for root, or if ``changes`` is set and the client is read-only.
     """
     principal = loaded.client(name)
+    if principal.volume:
+        raise LocalError(f"client {principal.name} is confined to a volume: choose one that is not with --client")
     if not principal.may_act_for_root:
         raise LocalError(
             f"client {principal.name} may not act for root (squash, uids and gids in cluster.toml): "
@@ -21,6 +23,14 @@ def superuser_of(loaded: Cluster, name: str | None, changes: bool) -> Client:
     if changes and principal.rights != "rw":
         raise LocalError(f"client {principal.name} may only read: choose one that may write with --client")
     return principal
+
+
+def missing_volume(name: str) -> LocalError:
+    """Return the error for a confined client whose volume has no top directory."""
+    return LocalError(
+        f"the volume of client {name} was removed, or is not yet loaded from a dump; for a new one, run: "
+        f"qunfs client remove DIR {name}, then: qunfs client add DIR {name} --volume /PATH"
+    )
 
 
 def credentials_of(client: Client) -> Credentials:

@@ -35,7 +35,7 @@ from qunfs.cluster.tables import REMEDY, ConfigTable
 from qunfs.cluster.times import TIME_KEYS, Times
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.protocol_numbers import FIRST, PROTOCOL, PROTOCOL_END, RESIZING
+from qunfs.protocol.model.protocol_numbers import FIRST, PROTOCOL, PROTOCOL_END, RESIZING, SHARING
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums
 
@@ -131,7 +131,7 @@ def _cluster_of(top: ConfigTable, stamp: Stamp | None) -> Cluster:
         identity=top.hexadecimal("identity", 16),
         quorums=quorums,
         servers=servers,
-        clients=_load_clients(top),
+        clients=_load_clients(top, protocol),
         genesis=Genesis(
             uid=root.integer("uid", 0, ID_MAX),
             gid=root.integer("gid", 0, ID_MAX),
@@ -242,7 +242,7 @@ def _load_servers(top: ConfigTable, replicated: bool) -> tuple[Server, ...]:
     return tuple(servers)
 
 
-def _load_clients(top: ConfigTable) -> tuple[Client, ...]:
+def _load_clients(top: ConfigTable, protocol: int) -> tuple[Client, ...]:
     clients: list[Client] = []
     for table in top.tables("client", CLIENTS_MAX):
         client = Client(
@@ -256,6 +256,11 @@ def _load_clients(top: ConfigTable) -> tuple[Client, ...]:
             quota_bytes=table.size("quota_bytes", BYTES_MAX) if table.has("quota_bytes") else None,
             volume=table.integer("volume", 1 << 62, (1 << 63) - 1) if table.has("volume") else 0,
         )
+        if client.volume and protocol < SHARING:  # An older release would ignore the key, and confine nobody.
+            raise LocalError(
+                f"{top.path}: client {client.name} has a volume, which needs protocol {SHARING}, not {protocol}; "
+                "restore the newer file, or delete that client from this one"
+            )
         if any(client.name == other.name or client.index == other.index for other in clients):
             raise table.error("name", "unique among the clients, as must its index")
         clients.append(client)

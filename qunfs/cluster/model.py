@@ -342,11 +342,12 @@ class Cluster:
     def client(self, name: str | None = None) -> Client:
         """Return the named client, or for None the first client whose directory is on this machine.
 
-        If no client's directory is here, None selects the first client.  Raises LocalError for an unknown name.
+        Confined clients come last.  If no client's directory is here, None selects the first client.  Raises LocalError
+        for an unknown name.
         """
         if name is None:
             here = (client for client in self.clients if self.client_directory(client.name).is_dir())
-            return next(here, self.clients[0])
+            return min(here, key=lambda client: client.volume != 0, default=self.clients[0])
         for client in self.clients:
             if client.name == name:
                 return client

@@ -16,6 +16,7 @@ from qunfs.admin.session import cancel_on_signal, read_root
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import in_words
 from qunfs.cluster import FILE_NAME, Cluster, fork_check
+from qunfs.cluster.credentials import missing_volume
 from qunfs.daemons.config_versions import ConfigVersionTracker
 from qunfs.daemons.mount_reports import FAILED, WAITING
 from qunfs.health.replicas import as_suspect, of_blocks
@@ -193,6 +194,8 @@ async def await_quorum(
             f"client {client} may not act for user {uid} and group {gid} "
             f"(squash, uids and gids in {FILE_NAME}): mount as a user for whom it may, or choose another --client"
         ) from error
+    if status == nfsstat3.NFS3ERR_STALE and core.volume:
+        raise missing_volume(client)
     if status == nfsstat3.NFS3ERR_STALE:
         raise LocalError("there is no root directory before a dump is loaded: wait for qunfs load, or run it again")
     if status != nfsstat3.NFS3_OK:

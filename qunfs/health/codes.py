@@ -57,6 +57,7 @@ class Code(Enum):
     BLOCK_SPACE_LOW = WARNING, NONE, "to free space, remove files and run: qunfs contents gc DIR"
     SNAPSHOTS_HOLD_SPACE = WARNING, NONE, "the servers' operators can free it: qunfs snapshot drop DIR --before TIME"
     SNAPSHOTS_HOLD_QUOTA = WARNING, NONE, "raise it with qunfs client quota, or: qunfs snapshot drop DIR --before TIME"
+    CLIENT_GROWING = WARNING, NONE, "have it remove files, or change its allowance with qunfs client quota"
     FILES_UNREADABLE = (
         WARNING,
         NONE,

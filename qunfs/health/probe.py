@@ -2,6 +2,7 @@
 
 import errno
 import os
+from contextlib import suppress
 from typing import Final
 
 import msgpack
@@ -10,17 +11,17 @@ import trio
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.names import SEALED_BYTES_MAX, name_of
 from qunfs.cluster import Client, Cluster
-from qunfs.cluster.credentials import credentials_of
+from qunfs.cluster.credentials import credentials_of, missing_volume
 from qunfs.cluster.model import is_keeper
 from qunfs.driver.client import QuClient, open_client
 from qunfs.health.replicas import cause_of
 from qunfs.health.view import ProbeResult
 from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.objects import REGISTRY
-from qunfs.objects.ids import COUNTER_TYPE, RESERVED_MAX, ROOT
+from qunfs.objects.ids import COUNTER_TYPE, DIRECTORY_TYPE, RESERVED_MAX, ROOT
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError, NoRoom
-from qunfs.protocol.model.operation import NO_ARGUMENT, Call
+from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call
 
 COUNTER: Final = RESERVED_MAX
 """Id of the counter object that all health probes increment.  Each temporary file would leave records behind."""
@@ -46,10 +47,16 @@ async def probe_names(core: QuClient, client: Client, seconds: float) -> str | N
     who, counter = credentials_of(client), ((COUNTER, COUNTER_TYPE),)
     step = "read"
     with trio.move_on_after(seconds):
-        (root,) = await core.query(query_call(who, "attr.getattr", ROOT))
+        (root,) = await core.query(query_call(who, "attr.getattr", client.volume or ROOT))
         if not parse_answer(root.value).ok:
+            if client.volume:
+                raise missing_volume(client.name)
             return "there is no root directory; is a dump being loaded?"
         step = "write"
+        if top := client.volume:  # The counter lies outside, so write a version of the top that changes nothing.
+            with suppress(NoRoom):  # This is how a completed VOID is reported.
+                await core.update(Call(VOID, ((top, DIRECTORY_TYPE),), NO_ARGUMENT, who, top, everyone=True))
+            return None
         try:
             written = await core.update(Call("counter.increment", counter, NO_ARGUMENT, who, COUNTER, everyone=True))
         except NoRoom:

@@ -1,5 +1,6 @@
 """Derive a cluster's problems, and one verdict, from its collected state.  Nothing here does I/O."""
 
+import math
 import re
 import shlex
 import time
@@ -25,6 +26,9 @@ from qunfs.upkeep.shortage import is_out_of_quota, shortage_of
 
 LOST_NAMESPACE: Final = "the replicas have lost their data: they know of no file, but snapshots have some"
 _LIES: Final = (Ground.WRONG_BLOCK.value, Ground.MALFORMED.value)
+_GROWTH_MIN: Final = 1 << 20
+_GROWTH_MARGIN: Final = 4
+"""A client is named once its metadata would not fit this often into the free space.  It takes more space on disk."""
 _UNACKNOWLEDGED: Final = "serves, but too few others have noted how recent its data is"
 
 
@@ -56,6 +60,7 @@ def problems(view: ClusterView) -> list[Problem]:
         return one if one.code is Code.MOUNT_KILLED else replace(one, remedy=remedy)
 
     found = [*_of_resize(view), *_of_service(view), *_of_replicas(view), *_of_links(view.status), *_of_clients(view)]
+    found += _of_growth(view)
     if view.cluster.replicates_contents:
         found += [*_of_block_servers(view), *_of_quotas(view), *_of_scrub(view), *_of_upkeep(view)]
     return sorted(map(with_remedy, found), key=lambda one: -one.code.severity)
@@ -195,6 +200,27 @@ def _of_clients(view: ClusterView) -> Iterator[Problem]:
     for record, command in view.killed_mounts:
         text = f"{record.mountpoint} (process {record.pid}, {record.client}) was killed"
         yield Problem(Code.MOUNT_KILLED, None, text, remedy=f"first: {command}")
+
+
+def _of_growth(view: ClusterView) -> Iterator[Problem]:
+    """Yield a problem for each confined client whose metadata nears its daily allowance, or could fill the disks."""
+    for client in view.cluster.clients:
+        percents, large_totals = {}, {}
+        for server, replica in view.status.replicas.items():
+            level, allowance, total = replica.growth.get(client.index, (0, 0, 0))
+            if 2 * level > allowance > 0:
+                percents[server] = 100 * level // allowance
+            total = min(total, int(replica.count("bytes_used")))
+            free = replica.count("bytes_free") if "bytes_free" in replica.values else math.inf
+            if total > max(_GROWTH_MIN, 0 if replica.is_full else free / _GROWTH_MARGIN):
+                large_totals[server] = total
+        facts = []
+        if percent := view.status.highest(percents):
+            facts.append(f"has used {percent}% of its daily allowance for metadata (beyond 100% it gets ENOSPC)")
+        if total := view.status.highest(large_totals):
+            facts.append(f"has added {total >> 20:,} MiB of metadata, which is much for the replicas' free space")
+        if facts:
+            yield Problem(Code.CLIENT_GROWING, None, f"client {client.name} {' and '.join(facts)}")
 
 
 def _of_block_servers(view: ClusterView) -> Iterator[Problem]:

@@ -71,6 +71,9 @@ class ReplicaStatus:
         """Evidence against other servers, each as server, kind of evidence, count, and first and last time."""
         self.litter: list[tuple[int, int, int]] = _records(told.get("litter"), int, int, int)
         """Rows of a client, how many unused object ids it has left an unfinished update on, and an expiry time."""
+        growth = _records(told.get("growth"), int, int, int, int)
+        self.growth: dict[int, tuple[int, int, int]] = {row[0]: row[1:] for row in growth if min(row) >= 0}
+        """Map from a confined client to its recent metadata growth, daily allowance and net total, in bytes."""
         self.unsettled = sorted({one for one in _list(told.get("unsettled")) if type(one) is int and one > 0})
         """Objects that the replica cannot rebuild until a client has resolved their half-done updates."""
         self._incarnations = dict(enumerate(map(_list, _list(told.get("lives")))))
