@@ -165,3 +165,39 @@ def test_root_leaves_all_files_to_the_owner(tmp_path: Path) -> None:
     cards.create(own, HOST, 9001)
     accepting.install(reviewed(own, create(tmp_path / "c", b=0, addresses=[cards.create(own, HOST, 9000)])))
     assert {path.stat().st_uid for path in own.rglob("*")} == {1234}
+
+
+def test_a_first_file_that_was_copied_into_place_is_shown_in_full(tmp_path: Path) -> None:
+    made = create(tmp_path / "c", b=0, addresses=[cards.create(tmp_path / "s", HOST, 9000)])
+    expected = reviewed(tmp_path / "s", made).lines
+    shutil.copy(made.directory / "cluster.toml", tmp_path / "s")
+    assert reviewed(tmp_path / "s", made).lines == expected
+
+
+def test_the_end_of_a_resize_is_compared_with_the_accepted_new_servers(admin: Cluster, tmp_path: Path) -> None:
+    begun = resizing.begin(admin.directory, admin.quorums, [cards.create(tmp_path / "t", HOST, 9001)])
+    accepting.install(reviewed(tmp_path / "s", begun))
+    ended = resizing.end(admin.directory, switch=True)
+    swapped = next_version(replace(ended, servers=(cards.create(tmp_path / "u", HOST, 9001).server(0),)), begun)
+    for file, further in ((ended, []), (swapped, ["  has other keys for server 0"])):
+        changes = [line for line in reviewed(tmp_path / "s", file).lines if line.startswith("  ")]
+        assert changes == ["  finishes the resize, so that only its new servers remain", *further]
+
+
+def test_the_card_of_a_cancelled_resize_is_refused(admin: Cluster, tmp_path: Path) -> None:
+    card = cards.create(tmp_path / "s", HOST, 9001)
+    accepting.install(reviewed(tmp_path / "s", resizing.begin(admin.directory, admin.quorums, [card])))
+    resizing.end(admin.directory, switch=False)
+    with pytest.raises(LocalError, match=r"already used for server 2\.0.*qunfs card"):
+        reviewed(tmp_path / "s", resizing.begin(admin.directory, admin.quorums, [card]))
+    resizing.end(admin.directory, switch=False)
+    again = resizing.begin(admin.directory, admin.quorums, [cards.create(tmp_path / "s", HOST, 9001)])
+    assert accepting.install(reviewed(tmp_path / "s", again)).sets()[1].has_keys(0)
+
+
+def test_first_mistakes_are_explained(tmp_path: Path) -> None:
+    twice, other = (cards.create(tmp_path / "s", HOST, port) for port in (9000, 9001))
+    with pytest.raises(LocalError, match="qunfs accept"):
+        load(tmp_path / "s")
+    with pytest.raises(LocalError, match=f"servers 0 and 2 have the same address, {HOST}:9000"):
+        create(tmp_path / "c", b=0, addresses=[twice, other, twice])

@@ -8,6 +8,7 @@ import typer
 
 from qunfs.cli.init import parse_address
 from qunfs.cli.output import say
+from qunfs.protocol.model.errors import LocalError
 
 
 def card(
@@ -33,5 +34,12 @@ def card(
 
     host, port = parse_address("address", address)
     check_address(host, port)
-    print(cards.create(directory, host, port).text(), end="", flush=True)
+    if host in ("0.0.0.0", "::"):  # noqa: S104
+        raise LocalError(f"others cannot reach {host}; give this machine's address, and later use: qunfs up --listen")
+    try:
+        created = cards.create(directory, host, port)
+    except OSError as error:
+        where = error.filename or directory
+        raise LocalError(f"{where}: {error.strerror}; choose a directory that you can write to") from error
+    print(created.text(), end="", flush=True)
     say(f"send this card to whoever writes cluster.toml; then: qunfs accept {shlex.quote(str(directory))} FILE")

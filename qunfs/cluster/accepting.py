@@ -1,6 +1,7 @@
 """Review and install a cluster.toml that was written on another machine."""
 
 import hashlib
+import itertools
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -10,7 +11,7 @@ from qunfs.cluster.config_updates import installing_cards
 from qunfs.cluster.file import load, parse, read
 from qunfs.cluster.history import follows, is_altered, link_of
 from qunfs.cluster.lenient_toml import decoded
-from qunfs.cluster.model import FILE_NAME, Cluster
+from qunfs.cluster.model import FILE_NAME, Cluster, holds_keys
 from qunfs.protocol.model.errors import LocalError
 
 _REMEDY = "ask the sender for the right file"
@@ -46,11 +47,14 @@ def review(directory: Path, content: bytes, source: Path) -> Review:
         if reason := _conflict(old, new):
             raise LocalError(f"{source}: {reason}; {_REMEDY}")
     require_distinct(new, _REMEDY)
+    _require_unused_cards(new, source)
     roles = _own_servers(new)
     if not (current or roles or new.client_directory(new.client().name).is_dir()):
         raise LocalError(f"{source}: names no keys in {directory}; use the directory of qunfs card, or {_REMEDY}")
-    lines = [] if current else ["this first file", *(f"  {one}" for one in config_diff.summary(new))]
-    for version, changes in dict.fromkeys((old.version, tuple(config_diff.changes(old, new))) for old in current):
+    # A file that was only copied into the directory has never been reviewed.
+    is_first = not paths[1].exists() and all(link_of(old) == link_of(new) for old in current)
+    lines = ["this first file", *(f"  {one}" for one in config_diff.summary(new))] if is_first else []
+    for version, changes in dict.fromkeys((old.version, _changes(old, new)) for old in current if not is_first):
         lines += [f"against version {version}, this file", *(f"  {one}" for one in changes or ["changes no setting"])]
     lines += [
         f"server {one.label(server)} can no longer run with this machine's keys, and will be stopped"
@@ -60,6 +64,25 @@ def review(directory: Path, content: bytes, source: Path) -> Review:
         if one.has_keys(server) and one.label(server) not in roles
     ]
     return Review(content, source, new, earlier, [*lines, *roles.values(), *new.times.warnings()])
+
+
+def _changes(old: Cluster, new: Cluster) -> tuple[str, ...]:
+    """Return every change.  After a resize, compare with its new servers, so that swapped keys stand out."""
+    if old.resize is None or new.sets()[0].server_set != old.resize.new.number:
+        return tuple(config_diff.changes(old, new))
+    switched = replace(old.sets()[1], resize=None)
+    return ("finishes the resize, so that only its new servers remain", *config_diff.changes(switched, new))
+
+
+def _require_unused_cards(new: Cluster, source: Path) -> None:
+    """Raise LocalError if a resize names keys that are installed for another server, as after a cancelled resize."""
+    for one in new.sets()[1:]:
+        for server, folder in itertools.product(one.servers, new.directory.glob("servers/*")):
+            if not one.has_keys(server.index) and holds_keys(folder, server.certificate_der):
+                raise LocalError(
+                    f"{source}: new server {server.index} has a card that was already used for server {folder.name}; "
+                    "ask the sender to cancel the resize, and to begin it again with a new one from: qunfs card"
+                )
 
 
 def _conflict(old: Cluster, new: Cluster) -> str | None:

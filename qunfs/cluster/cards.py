@@ -17,11 +17,8 @@ from qunfs.base.paths import read_small, sync_directory
 from qunfs.cluster import keys
 from qunfs.cluster.file import HOST
 from qunfs.cluster.lenient_toml import decoded
-from qunfs.cluster.model import Server
+from qunfs.cluster.model import WAITING, Server
 from qunfs.protocol.model.errors import LocalError
-
-WAITING: Final = "cards"
-"""Subdirectory in which each card's private keys wait until an accepted cluster.toml names them."""
 
 _BEGIN: Final = "-----BEGIN QUNFS CARD-----"
 _END: Final = "-----END QUNFS CARD-----"

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base.paths import absolute
-from qunfs.cluster.cards import WAITING, Card
+from qunfs.cluster.cards import Card
 from qunfs.cluster.file import CONTENTS, HOST, NAME, NAME_RULE, load, text_of
 from qunfs.cluster.keys import new_certificate, new_mac_key, write_new
-from qunfs.cluster.model import CLIENTS_MAX, FILE_NAME, Client, Cluster, Genesis, Server, is_free
+from qunfs.cluster.model import CLIENTS_MAX, FILE_NAME, WAITING, Client, Cluster, Genesis, Server, is_free
 from qunfs.cluster.replication_setup import with_contents
 from qunfs.cluster.times import DEFAULT_TIMES, Times, check_times
 from qunfs.net.tls import Peer
@@ -95,10 +95,10 @@ def check_servers(quorums: QuorumSystem, addresses: Sequence[tuple[str, int]]) -
         raise LocalError(
             f"{quorums.n} servers are too many; choose b and t so that 3t+2b+1 is at most {DEFAULT_LIMITS.servers_max}"
         )
-    for host, port in addresses:
+    for index, (host, port) in enumerate(addresses):
         check_address(host, port)
-    if len(set(addresses)) < len(addresses):
-        raise LocalError("two servers have the same address; give each its own host:port")
+        if (first := addresses.index(addresses[index])) < index:
+            raise LocalError(f"servers {first} and {index} have the same address, {host}:{port}; give each its own")
 
 
 def check_cards(cluster: Cluster, replaced: Sequence[Server] = ()) -> None:

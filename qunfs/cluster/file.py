@@ -18,6 +18,7 @@ from qunfs.cluster.model import (
     ID_MAX,
     KEY_NAMES,
     RESERVE_BYTES,
+    WAITING,
     Client,
     Cluster,
     Genesis,
@@ -96,6 +97,8 @@ def _reading(path: Path) -> Iterator[None]:
         remedy = "restore the file"
         if isinstance(error, PermissionError):
             remedy = "run this as its owner, or ask for a bundle (qunfs bundle)"
+        elif isinstance(error, FileNotFoundError) and os.path.isdir(path.parent / WAITING):
+            remedy = "install the file that was made from this machine's card: qunfs accept DIR FILE"
         elif isinstance(error, FileNotFoundError | NotADirectoryError) or error.errno == errno.ENAMETOOLONG:
             remedy = "name a cluster directory or make one with: qunfs init"
         raise LocalError(f"{path}: {error.strerror}; {remedy}") from error

@@ -38,6 +38,9 @@ ID_MAX: Final = 2**32 - 2
 FRESH: Final = "new"
 """Subdirectory of a server's or client's directory in which new keys are staged until they replace the old ones."""
 
+WAITING: Final = "cards"
+"""Subdirectory in which each card's private keys wait until an accepted cluster.toml names them."""
+
 CARD_NAME: Final = "qunfs card "
 """Start of the name in a certificate from ``qunfs card``.  A hash of its key follows."""
 
@@ -321,7 +324,7 @@ class Cluster:
     def has_keys(self, server: int) -> bool:
         """Return whether this directory has the keys that cluster.toml names for a server."""
         own, pinned_der = self.server_directory(server), self.servers[server].certificate_der
-        return _holds(keys_directory(own, pinned_der), pinned_der)
+        return holds_keys(keys_directory(own, pinned_der), pinned_der)
 
     def is_here(self, server: int) -> bool:
         """Return whether a server belongs to this machine.
@@ -445,10 +448,10 @@ def keys_directory(own: Path, pinned_der: bytes) -> Path:
     That is ``own``, or its staging directory if a key change was interrupted after cluster.toml had been replaced.
     """
     fresh = own / FRESH
-    return fresh if os.path.isdir(fresh) and not _holds(own, pinned_der) and _holds(fresh, pinned_der) else own
+    return fresh if os.path.isdir(fresh) and not holds_keys(own, pinned_der) and holds_keys(fresh, pinned_der) else own
 
 
-def _holds(directory: Path, pinned_der: bytes) -> bool:
+def holds_keys(directory: Path, pinned_der: bytes) -> bool:
     """Return whether a directory has the keys for a certificate.  Checking cert.pem suffices: it is written last."""
     try:
         return ssl.PEM_cert_to_DER_cert(read_small(directory / "cert.pem").decode("ascii")) == pinned_der

@@ -47,7 +47,7 @@ class Code(Enum):
     CLOCK_WRONG = WARNING, VOTES, "set its clock"
     LINK_BROKEN = WARNING, VOTES, "check the network between them, and their logs, before you stop a server"
     SERVER_LIES = WARNING, VOTES | METADATA | BLOCKS, "replace it: qunfs server replace DIR I"
-    CONFIG_OUTDATED = WARNING, CONFIG, "bring it the newest cluster.toml, and run there: qunfs reload DIR"
+    CONFIG_OUTDATED = WARNING, CONFIG, "bring it the newest cluster.toml, and run there: qunfs accept DIR FILE"
     CONFIG_FORKED = WARNING, CONFIG, "compare the files, and bring one of them to all machines"
     BLOCK_SERVER_DOWN = WARNING, VOTES | BLOCKS, "check the network, and the log of its replica"
     BLOCK_SERVER_FAILING = WARNING, VOTES | BLOCKS, "check its disk, and the log of its replica"

@@ -64,7 +64,7 @@ REMEDIES: Final = {
     "refused": "nothing listens at that address; start the server there, or see its log",
     "time-out": "its host is down or overloaded, its process hangs, or a firewall drops packets",
     "wrong certificate": "if it has new keys, fetch the newest cluster.toml; else check what listens on its port",
-    "another cluster.toml": "bring it the newest file and run qunfs reload, unless this client was removed",
+    "another cluster.toml": "bring it the newest file and run qunfs accept, unless this client was removed",
     OTHER_RELEASE: "it, or this program, is too old for the cluster's protocol; see: qunfs upgrade DIR",
     "unknown host": "check the name in cluster.toml, and the name service",
 }

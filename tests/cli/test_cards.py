@@ -89,3 +89,9 @@ def test_accept_asks_and_installs_the_bytes_on_a_client_machine() -> None:
         assert ended.returncode == code
         assert "\x1b" not in ended.stderr
     assert own.read_text() == text
+
+
+def test_card_refuses_a_wildcard_address_and_an_unusable_directory() -> None:
+    assert "--listen" in said("card", "a", "0.0.0.0:9000", code=1)
+    Path("a").touch(exist_ok=False)
+    assert "a: File exists; choose a directory" in said("card", "a", "127.0.0.1:9000", code=1)

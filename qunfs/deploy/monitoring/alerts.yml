@@ -102,7 +102,7 @@ groups:
         annotations:
           problem: CONFIG_OUTDATED
           summary: Replica {{ $labels.server }} uses an older cluster.toml.
-          description: Copy the newest file to its machine and run qunfs reload there.
+          description: Send the newest file to its machine and run qunfs accept there.
 
       - alert: QunfsBlockServerDown
         expr: qunfs_blocks_up == 0
