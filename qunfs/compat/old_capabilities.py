@@ -10,7 +10,7 @@ from qunfs.fuse_client.callers import SUPERUSER, needed_to_open
 from qunfs.host.thread_status import Capability, held_by
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
-from qunfs.objects.permissions import READ, SEARCH, WRITE, granted
+from qunfs.objects.permissions import READ, SEARCH, WRITE
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
 
@@ -78,7 +78,7 @@ class Capabilities:
         attributes = await self._attributes(obj)
         if attributes is None:
             return []
-        if granted(attributes.mode, attributes.uid, attributes.gid, caller) & wanted == wanted:
+        if attributes.granted_to(caller, wanted) & wanted == wanted:
             return []
         reads = Capability(0) if wanted & WRITE else Capability.DAC_READ_SEARCH
         return [(attributes, Capability.DAC_OVERRIDE | reads)]

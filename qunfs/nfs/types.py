@@ -10,7 +10,9 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from qunfs.objects.codes import HOLE_BYTES, REPLICATED
 from qunfs.objects.codes import ftype3 as ftype3
 from qunfs.objects.codes import nfsstat3 as nfsstat3
+from qunfs.objects.permissions import granted
 from qunfs.objects.state import NO_EXTENSION, Extension, blocks_in
+from qunfs.protocol.model.operation import Credentials
 
 nfs_fh3: TypeAlias = int
 
@@ -80,6 +82,10 @@ class fattr3(NamedTuple):
     def extension(self) -> Extension:
         """The object's volume and ACLs.  They are not fields, because programs unpack this tuple."""
         return NO_EXTENSION
+
+    def granted_to(self, who: Credentials, together: int = 0) -> int:
+        """Return the permission bits that mode and ACL give a user who needs those in ``together`` at once."""
+        return granted(self.mode, self.uid, self.gid, who, self.extension.acl, together)
 
     @property
     def holes(self) -> int:

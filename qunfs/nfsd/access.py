@@ -17,7 +17,7 @@ from qunfs.nfsd.exports import Export, Exports
 from qunfs.nfsd.handles import Handles
 from qunfs.nfsd.rpc import RpcCall
 from qunfs.objects.attributes import ID_MAX
-from qunfs.objects.permissions import granted, is_superuser
+from qunfs.objects.permissions import is_superuser
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.recent_cache import Recent
@@ -126,7 +126,7 @@ def require_any(who: Credentials, file: fattr3, rights: int) -> None:
     The superuser always passes.  So does the owner, who may have opened the file before its mode changed (RFC 1813,
     4.4).
     """
-    if not (granted(file.mode, file.uid, file.gid, who) & rights or is_superuser(who) or who.uid == file.uid):
+    if not (file.granted_to(who) & rights or is_superuser(who) or who.uid == file.uid):
         raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
 

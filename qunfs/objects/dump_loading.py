@@ -7,6 +7,7 @@ last piece has its attributes, and until then the object counts as absent.
 
 from typing import Any, Final
 
+from qunfs.objects import acl
 from qunfs.objects.argument_types import Nothing, fields, one_of, shape_of
 from qunfs.objects.attributes import ID_MAX
 from qunfs.objects.codes import (
@@ -195,7 +196,10 @@ def _check_extension(obj: int, attributes: Attributes) -> None:
     volume = attributes.volume
     if volume and (ROOT in (obj, volume) or not is_valid(volume) or not is_directory(volume)):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
-    if attributes.acl or attributes.default_acl:
+    access, default = acl.parse(acl.HEADER + attributes.acl), acl.parse(acl.HEADER + attributes.default_acl)
+    if access and (attributes.type == _SYMLINK or acl.split(access)[1] != attributes.acl):
+        raise Refusal(nfsstat3.NFS3ERR_INVAL)
+    if default and (not attributes.is_directory or default != attributes.default_acl):
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
 
 

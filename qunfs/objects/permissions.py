@@ -6,6 +6,7 @@ They follow POSIX as Linux implements it.  Like the methods, they depend only on
 
 from typing import Final
 
+from qunfs.objects.acl import granted_by
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.invocation import Refusal
 from qunfs.objects.state import Attributes
@@ -38,13 +39,16 @@ def in_group(cred: Credentials, gid: int) -> bool:
     return gid == cred.gid or gid in cred.groups
 
 
-def granted(mode: int, uid: int, gid: int, cred: Credentials) -> int:
+def granted(mode: int, uid: int, gid: int, cred: Credentials, acl: bytes = b"", together: int = 0) -> int:
     """Return the READ, WRITE and EXECUTE bits that ``mode`` gives the caller on an object with this owner and group.
 
-    The superuser gets no special treatment here.
+    ``acl`` is its access ACL, and ``together`` has the bits that the caller needs at once.  The superuser gets no
+    special treatment here.
     """
     if cred.uid == uid:
         return mode >> 6 & 7
+    if acl and mode & 0o070:  # Linux ignores an ACL whose mask is empty.
+        return granted_by(acl, mode, gid, cred, together)
     if in_group(cred, gid):
         return mode >> 3 & 7
     return mode & 7
@@ -54,7 +58,7 @@ def allows(attributes: Attributes, cred: Credentials, wanted: int) -> bool:
     """Return whether the caller has all the ``wanted`` permissions (a sum of READ, WRITE and EXECUTE)."""
     if is_superuser(cred):
         return not wanted & EXECUTE or attributes.is_directory or bool(attributes.mode & 0o111)
-    return granted(attributes.mode, attributes.uid, attributes.gid, cred) & wanted == wanted
+    return granted(attributes.mode, attributes.uid, attributes.gid, cred, attributes.acl, wanted) & wanted == wanted
 
 
 def may_have_root(attributes: Attributes, cred: Credentials) -> bool:

@@ -63,15 +63,20 @@ def door_of(access: bytes, who: Credentials) -> bytes:
     uid, gid, mode = ACCESS.unpack_from(access)
     if who.uid in (0, uid):
         return b"u"
-    if not granted(mode, uid, gid, who) & _OPENS:
+    if not granted(mode, uid, gid, who, unpack_extension(access[ACCESS.size :]).acl) & _OPENS:
         return b""
     return b"g" if in_group(who, gid) else b"o"
 
 
 def _shortened(access: bytes) -> bytes:
-    """Return a file's access in the fixed size that a guard has for it."""
+    """Return a file's access in the fixed size that a guard has for it.
+
+    An ACL does not fit, so for a file with one, only the owner's permission class counts.
+    """
     uid, gid, mode = ACCESS.unpack_from(access)
-    volume = unpack_extension(access[ACCESS.size :]).volume
+    volume, acl, _ = unpack_extension(access[ACCESS.size :])
+    if acl:
+        mode &= ~0o077
     return ACCESS.pack(uid, gid, mode | (1 + volume % _TAGS if volume else 0) << _TAG_SHIFT)
 
 
@@ -118,13 +123,13 @@ def unless_revoked(guard: bytes, member: Operation) -> Operation:
 def note_revocation(ledger: ObjectView, name: bytes, access: bytes, context: Context) -> bool:
     """Add a lock claim that the caller revokes to its owner's revocation list.  Return False if there is no space."""
     count, expired = _counts(ledger)
-    expired, kind = _expire(ledger, expired, context.client_time), door_of(access, context.credentials)
     access = _shortened(access)
+    expired, kind = _expire(ledger, expired, context.client_time), door_of(access, context.credentials)
     key, door = _PAGES + b"%d " % holder_of(context.lease) + kind + _volume_suffix(access), _doors(access).get(kind, 0)
     page = ledger.get(key) or _HEAD.pack(0, door, door)
     (last_evicted, lowest, highest), entries = _HEAD.unpack_from(page), page[_HEAD.size :]
     if len(entries) >= REVOKED_MAX * _ENTRY.size:
-        if not kind:  # The caller got access only after the claim was made, so it may not evict entries.
+        if not kind:  # The caller got access through an ACL or after the claim was made, so it may not evict entries.
             return False
         last_evicted, entries = _ENTRY.unpack_from(entries)[1], entries[_ENTRY.size :]
     head = _HEAD.pack(last_evicted, min(lowest, door), max(highest, door))

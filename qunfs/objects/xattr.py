@@ -1,13 +1,18 @@
-"""Replica methods for extended attributes (RFC 8276), with Linux's rules for their namespaces."""
+"""Replica methods for extended attributes (RFC 8276), with Linux's rules for their namespaces.
+
+As on Linux, ACLs are read and set as extended attributes.  They are stored in the attribute row.
+"""
 
 from typing import Final
 
+from qunfs.objects import acl
 from qunfs.objects.argument_types import fields, one_of
 from qunfs.objects.codes import XATTR_BYTES_MAX, XATTR_NAME_MAX, XATTRS_BYTES_MAX, ftype3, nfsstat3
 from qunfs.objects.invocation import Invocation, Node, Refusal, query, update
-from qunfs.objects.permissions import READ, S_ISVTX, WRITE, is_owner, is_superuser, require
-from qunfs.objects.state import XATTR_ROWS, xattr_key
+from qunfs.objects.permissions import READ, S_ISGID, S_ISVTX, WRITE, in_group, is_owner, is_superuser, require
+from qunfs.objects.state import XATTR_ROWS, Attributes, xattr_key
 from qunfs.protocol.model.operation import Credentials
+from qunfs.protocol.model.protocol_numbers import SHARING
 
 CREATE: Final = 1
 REPLACE: Final = 2
@@ -22,8 +27,11 @@ _AFTER_XATTR_ROWS: Final = bytes((XATTR_ROWS[0] + 1,))
 def getxattr(call: Invocation) -> bytes:
     """Handle GETXATTR: return the value of the named attribute."""
     node, name = call.node(call.only), parse_xattr_name(call.argument)
-    _require(call.credentials, node, name, READ)
-    value = node.view.get(xattr_key(name))
+    if _is_acl(call, name):
+        value = _acls(node).get(name)
+    else:
+        _require(call.credentials, node, name, READ)
+        value = node.view.get(xattr_key(name))
     if value is None:
         raise Refusal(nfsstat3.NFS4ERR_NOXATTR)
     return value
@@ -34,7 +42,7 @@ def listxattr(call: Invocation) -> list[bytes]:
     """Handle LISTXATTRS: return all attribute names.  Only the superuser sees those in the ``trusted.`` namespace."""
     node, every = call.node(call.only), is_superuser(call.credentials)
     names = (key[len(XATTR_ROWS) :] for key, _ in _rows(node))
-    return [name for name in names if every or not name.startswith(_TRUSTED)]
+    return [name for name in names if every or not name.startswith(_TRUSTED)] + list(_acls(node))
 
 
 @update("attr.setxattr", fields(bytes, bytes, int), grows=True)
@@ -46,6 +54,10 @@ def setxattr(call: Invocation) -> None:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     if len(value) > XATTR_BYTES_MAX:
         raise Refusal(nfsstat3.NFS4ERR_XATTR2BIG)
+    if _is_acl(call, name):  # Linux ignores the flags for ACLs.
+        set_acl(node.attributes, call.credentials, name, value)
+        node.touch(call.now)
+        return
     _require(call.credentials, node, name, WRITE)
     key = xattr_key(name)
     old = node.view.get(key)
@@ -64,11 +76,42 @@ def setxattr(call: Invocation) -> None:
 def removexattr(call: Invocation) -> None:
     """Handle REMOVEXATTR: delete the named attribute."""
     node, name = call.node(call.only), parse_xattr_name(call.argument)
-    _require(call.credentials, node, name, WRITE)
-    if node.view.get(xattr_key(name)) is None:
-        raise Refusal(nfsstat3.NFS4ERR_NOXATTR)
-    node.view.delete(xattr_key(name))
+    if _is_acl(call, name):
+        set_acl(node.attributes, call.credentials, name, b"")
+    else:
+        _require(call.credentials, node, name, WRITE)
+        if node.view.get(xattr_key(name)) is None:
+            raise Refusal(nfsstat3.NFS4ERR_NOXATTR)
+        node.view.delete(xattr_key(name))
     node.touch(call.now)
+
+
+def _is_acl(call: Invocation, name: bytes) -> bool:
+    return name in acl.NAMES and call.protocol >= SHARING
+
+
+def _acls(node: Node) -> dict[bytes, bytes]:
+    return acl.as_xattrs(node.attributes.mode, node.attributes.acl, node.attributes.default_acl)
+
+
+def set_acl(attributes: Attributes, cred: Credentials, name: bytes, value: bytes) -> None:
+    """Set the access or default ACL from an extended attribute, or remove it if that is empty."""
+    entries = acl.parse(value)
+    if attributes.type == ftype3.NF3LNK:
+        raise Refusal(nfsstat3.NFS3ERR_NOTSUPP)
+    if name == acl.DEFAULT_NAME and not attributes.is_directory:
+        raise Refusal(nfsstat3.NFS3ERR_ACCES if entries else nfsstat3.NFS3_OK)
+    if not is_owner(cred, attributes):
+        raise Refusal(nfsstat3.NFS3ERR_PERM)
+    if name == acl.DEFAULT_NAME:
+        attributes.default_acl = entries
+    elif entries:
+        bits, attributes.acl = acl.split(entries)
+        attributes.mode = attributes.mode & ~0o777 | bits
+        if not is_superuser(cred) and not in_group(cred, attributes.gid):
+            attributes.mode &= ~S_ISGID
+    else:
+        attributes.acl = b""
 
 
 def _rows(node: Node) -> list[tuple[bytes, bytes]]:

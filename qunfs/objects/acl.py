@@ -1,0 +1,118 @@
+"""POSIX access control lists (acl(5); docs/internals/sharing.md).
+
+A stored ACL is Linux's extended attribute without its header: entries of tag, permissions and uid or gid.  In an access
+ACL, the permissions of owner, mask and others are stored as 0 and read from the mode, so chmod need not know of ACLs.
+"""
+
+import re
+import struct
+from typing import Final
+
+from qunfs.objects.codes import nfsstat3
+from qunfs.objects.invocation import Refusal
+from qunfs.protocol.model.operation import Credentials
+
+ACCESS_NAME: Final = b"system.posix_acl_access"
+DEFAULT_NAME: Final = b"system.posix_acl_default"
+NAMES: Final = (ACCESS_NAME, DEFAULT_NAME)
+ENTRIES_MAX: Final = 32
+"""Maximum number of entries in one ACL.  It is small because every answer about an object carries its ACLs."""
+HEADER: Final = b"\2\0\0\0"
+
+_ENTRY: Final = struct.Struct("<HHI")
+_OWNER: Final = 0x01
+_USER: Final = 0x02
+_OWNING_GROUP: Final = 0x04
+_GROUP: Final = 0x08
+_MASK: Final = 0x10
+_OTHERS: Final = 0x20
+_NO_ID: Final = 0xFFFF_FFFF
+_TAG_ORDER: Final = re.compile(rb"\x01(?:\x04|\x02*\x04\x08*\x10)\x20")
+"""The valid sequences of tags.  Named users and groups require a mask."""
+_PLACE_IN_MODE: Final = {_OWNER: 6, _MASK: 3, _OTHERS: 0}
+_UMASK_SHIFT: Final = 16
+
+
+def _entries(acl: bytes) -> list[tuple[int, int, int]]:
+    return list(_ENTRY.iter_unpack(acl))
+
+
+def parse(value: bytes) -> bytes:
+    """Return the entries of an ACL's extended attribute.  A value without entries means no ACL.
+
+    Refuse with XATTR2BIG if there are too many, and with INVAL if Linux would not accept them.
+    """
+    acl = value[len(HEADER) :]
+    if len(acl) > ENTRIES_MAX * _ENTRY.size:
+        raise Refusal(nfsstat3.NFS4ERR_XATTR2BIG)
+    if (value and not value.startswith(HEADER)) or len(acl) % _ENTRY.size:
+        raise Refusal(nfsstat3.NFS3ERR_INVAL)
+    if acl and _TAG_ORDER.fullmatch(acl[:: _ENTRY.size]) is None:
+        raise Refusal(nfsstat3.NFS3ERR_INVAL)
+    canonical = b""
+    for tag, permissions, who in _entries(acl):
+        is_named = tag in (_USER, _GROUP)
+        if tag > _OTHERS or permissions > 7 or (is_named and who == _NO_ID):
+            raise Refusal(nfsstat3.NFS3ERR_INVAL)
+        canonical += _ENTRY.pack(tag, permissions, who if is_named else _NO_ID)
+    return canonical
+
+
+def split(acl: bytes) -> tuple[int, bytes]:
+    """Return the permission bits that an ACL implies, and the access ACL to store: empty if those bits say it all."""
+    entries = _entries(acl)
+    bits = entries[0][1] << 6 | entries[-2][1] << 3 | entries[-1][1]
+    return bits, _with_mode(acl, 0) if entries[-2][0] == _MASK else b""
+
+
+def _with_mode(acl: bytes, mode: int) -> bytes:
+    filled = b""
+    for tag, permissions, who in _entries(acl):
+        filled += _ENTRY.pack(tag, mode >> _PLACE_IN_MODE[tag] & 7 if tag in _PLACE_IN_MODE else permissions, who)
+    return filled
+
+
+def as_xattrs(mode: int, acl: bytes, default_acl: bytes) -> dict[bytes, bytes]:
+    """Return the ACLs that an object has, as extended attributes by name."""
+    xattrs: dict[bytes, bytes] = {}
+    if acl:
+        xattrs[ACCESS_NAME] = HEADER + _with_mode(acl, mode)
+    if default_acl:
+        xattrs[DEFAULT_NAME] = HEADER + default_acl
+    return xattrs
+
+
+def named_groups(acl: bytes) -> list[int]:
+    """Return the gids that an ACL names."""
+    return [who for tag, _, who in _entries(acl) if tag == _GROUP]
+
+
+def granted_by(acl: bytes, mode: int, gid: int, cred: Credentials, together: int) -> int:
+    """Return the permissions that an access ACL gives a user other than the owner.
+
+    Groups do not add up within one request, so a group's entry counts only if it has all the bits in ``together``.
+    """
+    mask, by_groups, is_member = mode >> 3 & 7, 0, False
+    for tag, permissions, who in _entries(acl):
+        if tag == _USER and who == cred.uid:
+            return permissions & mask
+        group = gid if tag == _OWNING_GROUP else who
+        if tag in (_OWNING_GROUP, _GROUP) and (group == cred.gid or group in cred.groups):
+            is_member = True
+            if permissions & together == together:
+                by_groups |= permissions
+    return by_groups & mask if is_member else mode & 7
+
+
+def creation_mode(mode: int, umask: int) -> int:
+    """Return the mode to send for a new object, with the bits that the umask cleared in its upper half.
+
+    A default ACL overrides the umask, and only the replicas know for sure whether the directory has one.
+    """
+    return mode & ~umask | (mode & umask) << _UMASK_SHIFT
+
+
+def inherit(default_acl: bytes, mode: int) -> tuple[int, bytes]:
+    """Return the mode and access ACL of an object that is created with a :func:`creation_mode` under a default ACL."""
+    bits, acl = split(default_acl)
+    return mode & 0o7000 | (mode | mode >> _UMASK_SHIFT) & bits, acl
