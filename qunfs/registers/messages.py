@@ -31,7 +31,7 @@ CANNOT_MOVE: Final = 6
 """Status for a write that is refused during a cluster resize, which does not copy registers (since protocol 13)."""
 
 REFUSALS: Final = {
-    READ_ONLY: 'this client may only read: give it rights = "rw" in cluster.toml',
+    READ_ONLY: 'this client may only read: give it rights = "rw" in cluster.toml, and no volume',
     OVER_QUOTA: f"this client has written its {QUOTA_BYTES >> 20} MiB: overwrite registers with shorter values",
     DISK_FULL: "the disk is full: free space there",
     OUT_OF_ORDER: "the registers cannot be read or stored: the server's log says why",

@@ -13,7 +13,16 @@ from qunfs.base.paths import sync_directory
 from qunfs.cluster import Cluster
 from qunfs.net.connection import Connection
 from qunfs.protocol.model.errors import MalformedMessage, StorageError
-from qunfs.registers.messages import CANNOT_MOVE, DISK_FULL, OK, OUT_OF_ORDER, READ, pack_reply, parse_request_untrusted
+from qunfs.registers.messages import (
+    CANNOT_MOVE,
+    DISK_FULL,
+    OK,
+    OUT_OF_ORDER,
+    READ,
+    READ_ONLY,
+    pack_reply,
+    parse_request_untrusted,
+)
 from qunfs.registers.records import VARIANT_BYTES
 from qunfs.registers.server import RegisterServer
 from qunfs.registers.table import Table
@@ -34,6 +43,11 @@ _REPLY_BYTES_AT_ONCE: Final = 1 << 20
 """Queued reply bytes above which replies are sent before the batch ends.  Small requests can have large replies."""
 
 
+def _confined_prefixes(cluster: Cluster) -> dict[int, bytes]:
+    """Map each confined client to the prefix of the only registers that it may write: its mounts' status records."""
+    return {client.index: f"mounts/{client.name}/".encode() for client in cluster.clients if client.volume}
+
+
 class RegisterService:
     """The handler of requests to read and write registers, which are small named values outside the file system.
 
@@ -41,7 +55,7 @@ class RegisterService:
     """
 
     def __init__(self, cluster: Cluster, server: int, durability: Durability) -> None:
-        self._cluster = cluster
+        self._cluster, self._confined = cluster, _confined_prefixes(cluster)
         self._durability: Durability = durability
         self._directory = cluster.registers_directory(server)
         self._rows: DiskRows | None = None
@@ -97,7 +111,7 @@ class RegisterService:
 
     def take_over(self, cluster: Cluster) -> None:
         """Switch to the rights and keys of a new cluster configuration."""
-        self._cluster = cluster
+        self._cluster, self._confined = cluster, _confined_prefixes(cluster)
         if self._server is not None:
             self._server = self._serve(self._server.table)
 
@@ -113,6 +127,11 @@ class RegisterService:
         self._close_files()
 
     def _reply(self, client: int, payload: bytes, now: float, wall_ns: int) -> bytes:
+        own_prefix = self._confined.get(client)
+        if own_prefix is not None:
+            kind, number, key, _, _ = parse_request_untrusted(payload)
+            if kind != READ and not key[VARIANT_BYTES:].startswith(own_prefix):
+                return pack_reply(number, READ_ONLY)
         if self._cluster.resize is not None:
             kind, number, key, _, _ = parse_request_untrusted(payload)
             if kind != READ and not key[VARIANT_BYTES:].startswith(_OWN_PREFIXES):

@@ -12,7 +12,6 @@ from qunfs.block_server.request_handler import RequestHandler, shown_head
 from qunfs.block_server.store import BlockStore
 from qunfs.blocks import messages as blocks
 from qunfs.blocks.names import name_of
-from qunfs.cluster.signatures import ClientSignatures
 from qunfs.nfs.calls import changes_of
 from qunfs.nfs.types import sattr3
 from qunfs.objects import REGISTRY
@@ -31,12 +30,10 @@ from qunfs.protocol.model.history import ZERO_TIMESTAMP
 from qunfs.protocol.model.lease import object_of
 from qunfs.protocol.model.messages import Chore, Status, Type
 from qunfs.protocol.model.operation import CHAIN, GROUP, TYPE_KEY, Code, MethodClass
-from qunfs.protocol.store.interface import MemoryRows
 from qunfs.registers import messages as registers
 from qunfs.registers.records import key_of, new_record
-from qunfs.registers.server import RegisterServer
-from qunfs.registers.table import Table
 from qunfs.registers.variants import u_dissemination
+from qunfs.server.registers import RegisterService
 from tests.adversaries.confined import (
     CLAIM,
     CLIENT,
@@ -293,22 +290,28 @@ def _block_cases(made, directory):
 
 def _register_cases(made):
     key, client = key_of(u_dissemination(0), b"x"), made.client()
+    own = key_of(u_dissemination(0), f"mounts/{client.name}/0".encode())
     record = new_record(key, 1, client.index, b"value", Keys(client.index))
     table = {
         registers.pack_question(registers.READ, 1, key): OPEN,
-        registers.pack_question(registers.TIMESTAMP, 1, key, len(record)): OPEN,
-        registers.pack_store(1, key, record): OPEN,
+        registers.pack_question(registers.TIMESTAMP, 1, key, len(record)): UNCONFINED,
+        registers.pack_store(1, key, record): UNCONFINED,
+        registers.pack_store(1, own, new_record(own, 1, client.index, b"value", Keys(client.index))): OPEN,
         registers.pack_reply(1, registers.OK): NO_CLIENT,
     }
     kinds = {kind for kind in range(256) if registers.is_about_registers(bytes([kind]))}
     assert {payload[0] for payload in table} == kinds, "state a rule for each register request"
 
+    made.registers_directory(0).parent.mkdir(exist_ok=True)
+
     def is_served(payload, volume):
-        writers = ClientSignatures(replace(made, clients=(replace(client, volume=volume),))).writers
+        service = RegisterService(replace(made, clients=(replace(client, volume=volume),)), 0, "async")
         try:
-            reply = RegisterServer(Table(MemoryRows()), writers, Keys()).step(client.index, payload, WALL_ORIGIN_NS)
+            reply = service._reply(client.index, payload, 0.0, WALL_ORIGIN_NS)
         except MalformedMessage:
             return False
+        finally:
+            service.close()
         return registers.parse_reply_untrusted(reply)[1] == registers.OK
 
     for payload, rule in table.items():

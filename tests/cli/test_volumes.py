@@ -20,7 +20,7 @@ from qunfs.driver.registers import open_registers
 from qunfs.health.codes import Code
 from qunfs.health.problems import problems
 from qunfs.host import processes
-from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.upkeep import job_records, notices
 from qunfs.upkeep.schedule import JobRecord
 from tests.health.views import view_of
@@ -235,9 +235,13 @@ def test_a_confined_client_cannot_speak_for_upkeep(site, monkeypatch):
 
     async def run():
         async with open_registers(cluster.load(site.c), client="mal") as registers:
-            for name, is_believed in (("upkeep/gc", False), ("mounts/mal/0", True)):
-                await notices.post(registers, name, "mal", {})
-                assert bool(await notices.read(registers, name, {})) == is_believed
+            with pytest.raises(OperationRefused, match="volume"):
+                await registers.write("upkeep/gc", b"")
+            async with open_registers(cluster.load(site.c)) as accomplice:
+                monkeypatch.setattr(registers, "write", accomplice.write)
+                for name, is_believed in (("upkeep/gc", False), ("mounts/mal/0", True)):
+                    await notices.post(registers, name, "mal", {})
+                    assert bool(await notices.read(registers, name, {})) == is_believed
         async with open_registers(cluster.load(site.c)) as registers:
             await job_records.write(registers, "gc", "client-1", JobRecord(int(time.time()) - 100))
             old, write = await registers.read("upkeep/gc"), registers.write

@@ -24,6 +24,7 @@ from qunfs.protocol.model.protocol_numbers import SHARING
 from qunfs.protocol.replica import admission
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.state_machine import Replica
+from qunfs.server import registers
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
@@ -240,3 +241,9 @@ def empty_extensions_are_stored() -> None:
 def changed_attributes_lose_their_volume() -> None:
     """``_replace`` drops the extension."""
     replace(types._ExtendedAttributes._replace, lambda old, **new: types.fattr3(*old)._replace(**new))
+
+
+@mutant("only its own registers", WHERE, "tests/adversaries/test_confinement.py")
+def confined_clients_write_all_registers() -> None:
+    """A confined client overwrites the status records of upkeep."""
+    returns(registers._confined_prefixes, {})
