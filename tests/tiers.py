@@ -20,6 +20,7 @@ QUICK, FULL, LONG = Tier
 
 TIERS: Final = {
     "adversaries/test_alone.py::test_lies_of_all_kinds": FULL,
+    "adversaries/test_confinement.py": FULL,
     "adversaries/test_fetching.py::test_what_is_left_of_an_object_that_was_fetched_anew_does_not_pile_up": FULL,
     "adversaries/test_framing.py::test_few_liars_wherever_they_are": FULL,
     "adversaries/test_searched.py": FULL,
@@ -77,6 +78,7 @@ TIERS: Final = {
     "cli/test_successors_stopped.py": FULL,
     "cli/test_successors_that_cannot_learn.py": FULL,
     "cli/test_throttle.py": FULL,
+    "cli/test_volumes.py": FULL,
     "contents/test_acceptance.py": FULL,
     "contents/test_acceptance.py::test_kills_lose_nothing_that_was_synced_or_closed": LONG,
     "contents/test_acceptance.py::test_liars_change_nothing_and_are_named": LONG,
@@ -251,6 +253,10 @@ TIERS: Final = {
     "simulation/test_simulation.py::test_one_seed_is_one_run_whatever_the_hashes": FULL,
     "simulation/test_simulation.py::test_safety": LONG,
     "simulation/test_simulation.py::test_safety[b=1,t=2]": FULL,
+    "simulation/test_volumes.py": FULL,
+    "simulation/test_volumes.py::test_a_few_seeds_break_no_rule": QUICK,
+    "simulation/test_volumes.py::test_a_thousand_seeds_break_no_rule": LONG,
+    "snapshots/test_volumes.py": FULL,
     "store/test_building.py": FULL,
     "store/test_disk_rows.py::test_killed_at_every_step_nothing_reported_is_lost": FULL,
     "store/test_disk_rows.py::test_killed_at_every_step_of_a_recovery": FULL,

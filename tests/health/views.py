@@ -60,6 +60,7 @@ CASES = {
         "blocks": everywhere(usage=Usage(0, 9, 2 << 30, 1 << 40, 1 << 40, {1: 1 << 30})),
         "records": PublishedRecords(True, gc={"bytes": 9 << 30}),
     },
+    "CLIENT_GROWING": {"replicas": everywhere(growth=[(1, 3, 4, 3)])},
     "FILES_UNREADABLE": {"records": PublishedRecords(True, {"lost_files": 3})},
     "SNAPSHOTS_DAMAGED": {"records": PublishedRecords(True, {"damaged_snapshots": 1})},
     "COPIES_MISSING": {"records": PublishedRecords(True, {"short": 1})},
