@@ -10,11 +10,12 @@ from typing import Final
 
 import pyfuse3
 
-from qunfs.fuse_client.binding.attributes import entry_attributes, times_set_to_now
+from qunfs.fuse_client.binding.attributes import entry_attributes, in_kernel, times_set_to_now
 from qunfs.fuse_client.binding.handlers import ContentChange
 from qunfs.fuse_client.callers import SUPERUSER, CredentialCache, owns_by_capability
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, SETXATTRres, fattr3, ftype3, nfsstat3, sattr3, time_how
+from qunfs.objects.acl import NAMES
 from qunfs.objects.codes import TIME_MAX, TIME_MIN
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import StatusError
@@ -27,7 +28,7 @@ SET_ID: Final = stat.S_ISUID | stat.S_ISGID
 _ATTEMPTS: Final = 256
 _DIRECTORY: Final = ftype3.NF3DIR
 
-_XATTR_SPACES: Final = (b"user.", b"trusted.")
+_XATTR_SPACES: Final = (b"user.", b"trusted.", *NAMES)
 """The supported xattr namespaces.  Others fail locally: the kernel reads security.capability at every write(2)."""
 
 
@@ -113,7 +114,10 @@ class AttributeWriter:
         known = file.known if file is not None else (self._inodes.fresh(inode) or [None])[0]
         owned = known is None or who.uid in (SUPERUSER.uid, known.uid)
         if known is not None and not owned and fields.update_mode and not fields.update_size:
-            owned = owns_by_capability(ctx, known)
+            # After a change of permissions, no capability is inferred for a hidden caller, so its write would fail.
+            handles = self._handles.values() if inode in in_kernel.former_owners else ()
+            writes = any(each.file is file and each.writes and each.credentials.uid == who.uid for each in handles)
+            owned = owns_by_capability(ctx, known, guess=not writes)
         new = changes_of(attr, fields, None if owned else known)
         # The kernel is only clearing set-id bits for a write.  The commit of that write will clear them on the
         # replicas.
@@ -152,6 +156,11 @@ class AttributeWriter:
                 return required(wcc.after)
         set_removed(file, new, who, self._files.now_ns())
         return file.known
+
+    async def change(self, inode: int, new: sattr3, who: Credentials) -> fattr3:
+        """Set attributes other than the size, and return the result."""
+        with self._namespace.changing(objects=(inode,)) as asked:
+            return await self._set_without_size(inode, self._files.find(inode), new, who, asked)
 
     async def change_xattr(
         self, procedure: Callable[..., Awaitable[SETXATTRres]], who: Credentials, inode: int, name: bytes, *more: object

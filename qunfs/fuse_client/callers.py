@@ -26,11 +26,12 @@ import pyfuse3
 
 from qunfs.base.bounded_dict import remember
 from qunfs.fuse_client.binding import KERNEL_RELEASE
-from qunfs.fuse_client.binding.attributes import in_kernel, times_set_to_now
+from qunfs.fuse_client.binding.attributes import in_kernel, permissions_of, times_set_to_now
 from qunfs.fuse_client.binding.handlers import FORBIDDEN, Answer, P, T
 from qunfs.host.thread_status import PROC, Capability, held_by, status_of
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
+from qunfs.objects.acl import NAMES, named_groups
 from qunfs.objects.ids import is_directory
 from qunfs.objects.permissions import EXECUTE, READ, SEARCH, WRITE, granted, in_group
 from qunfs.protocol.model.errors import OperationRefused
@@ -51,6 +52,8 @@ _FMODE_EXEC: Final = 0x20
 """The open flag that the kernel sets when it opens a program to execute it."""
 _ACCESS_BITS: Final = 0o777 | stat.S_ISVTX
 _ITS_GROUP: Final = -1
+_KEEPS_SET_GID: Final = 0x100
+"""The SETXATTR flag that hooks.c adds if the kernel lets the caller set an ACL without losing the set-gid bit."""
 
 
 # --- replacements for pyfuse3's request context -----------------------------------------------------------------------
@@ -64,6 +67,7 @@ class Caller:
     uid: int
     gid: int
     credentials: Credentials
+    umask: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +86,10 @@ class AsSuperuser:
     @property
     def pid(self) -> int:
         return self.original.pid
+
+    @property
+    def umask(self) -> int:
+        return self.original.umask
 
 
 def caller_of(context: pyfuse3.RequestContext | AsSuperuser, credentials: Credentials) -> Credentials:
@@ -144,10 +152,10 @@ class CredentialCache:
         return Credentials(uid, gid, tuple(sorted(set(map(int, status[b"Groups"]))))[: DEFAULT_LIMITS.groups_max])
 
 
-def owns_by_capability(context: pyfuse3.RequestContext | AsSuperuser, attributes: fattr3) -> bool:
-    """Return whether the caller has CAP_FOWNER over an object.  Assume so if /proc does not show the caller."""
+def owns_by_capability(context: pyfuse3.RequestContext | AsSuperuser, attributes: fattr3, guess: bool = True) -> bool:
+    """Return whether the caller has CAP_FOWNER over an object, or ``guess`` if /proc does not show the caller."""
     held = held_by(context.pid)
-    return not status_of(context.pid, PROC) if held is None else held.over(attributes, Capability.FOWNER)
+    return guess and not status_of(context.pid, PROC) if held is None else held.over(attributes, Capability.FOWNER)
 
 
 # --- the kernel's permission checks -----------------------------------------------------------------------------------
@@ -168,18 +176,23 @@ class AccessCheck(NamedTuple):
     by_name: bool = False
     """True if the object was found by name, so another mount may have replaced the one that the kernel checked."""
 
-    def is_met(self, mode: int, uid: int, gid: int, who: Credentials) -> bool:
+    def is_met(self, mode: int, uid: int, gid: int, acl: bytes, who: Credentials) -> bool:
         """Return whether the credentials pass this check without a capability."""
         if self.group is not None and not in_group(who, self._group(gid)):
             return False
-        return (self.by_owner and who.uid == uid) or 0 < self.wanted == granted(mode, uid, gid, who) & self.wanted
+        rights = granted(mode, uid, gid, who, acl, self.wanted)
+        return (self.by_owner and who.uid == uid) or 0 < self.wanted == rights & self.wanted
 
-    def explained(self, mode: int, uid: int, gid: int, who: Credentials) -> Credentials:
+    def explained(self, mode: int, uid: int, gid: int, acl: bytes, who: Credentials) -> Credentials:
         """Return the credentials, with one group added if that is what they need to pass this check."""
-        if self.is_met(mode, uid, gid, who):
+        if self.is_met(mode, uid, gid, acl, who):
             return who
-        member = who._replace(groups=tuple(sorted({*who.groups, self._group(gid)})))
-        return member if self.is_met(mode, uid, gid, member) else who
+        # Any group that passes will do.  The object's own comes last, since its members also keep set-gid bits.
+        for group in (*named_groups(acl), self._group(gid)):
+            member = who._replace(groups=tuple(sorted({*who.groups, group})))
+            if self.is_met(mode, uid, gid, acl, member):
+                return member
+        return who
 
     def overridden_by(self) -> Capability:
         """Return the capabilities of which any one overrides this check."""
@@ -207,6 +220,13 @@ Needs = Iterable[AccessCheck | EntryRemoval]
 def to_have(wanted: int) -> Callable[..., Needs]:
     """Return a function for :func:`checked` that requires these permission bits on the handler's first argument."""
     return lambda obj, *_: [AccessCheck(obj, wanted)]
+
+
+def to_change_xattr(obj: int, name: bytes, _value: bytes = b"", flags: int = 0) -> Needs:
+    """Return the kernel's permission checks for setting or removing an extended attribute."""
+    if name not in NAMES:
+        return [AccessCheck(obj, WRITE)]
+    return [AccessCheck(obj, 0, True, Capability.FOWNER, _ITS_GROUP if flags & _KEEPS_SET_GID else None)]
 
 
 def to_open(obj: int, flags: int) -> Needs:
@@ -256,7 +276,7 @@ def to_set(obj: int, new: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields
     if fields.update_size:
         return [AccessCheck(obj, WRITE)] if fh is None else []
     if fields.update_uid or fields.update_gid:
-        _, uid, gid = in_kernel.of.get(obj, (0, None, None))
+        _, uid, gid, _ = in_kernel.of.get(obj, (0, None, None, b""))
         keeps_owner = not fields.update_uid or new.st_uid == uid
         group = new.st_gid if fields.update_gid and new.st_gid != gid else None
         return [AccessCheck(obj, 0, keeps_owner, Capability.CHOWN, group)]
@@ -310,7 +330,7 @@ class NonRootRequestRunner:
         pid, uid, gid = context.pid, context.uid, context.gid
         who = self._credentials.shown(pid, uid, gid) or _with_groups(Credentials(uid, gid), needs(*arguments[1:]))
         try:
-            return await body(*arguments, Caller(pid, uid, gid, who))
+            return await body(*arguments, Caller(pid, uid, gid, who, context.umask))
         except StatusError as error:
             if error.status not in FORBIDDEN:
                 raise
@@ -319,8 +339,9 @@ class NonRootRequestRunner:
         member, is_capable = await self._reconsider(pid, who, needs(*arguments[1:]))
         if member == who and not is_capable:
             raise refused
+        again = AsSuperuser(context, member) if is_capable else Caller(pid, uid, gid, member, context.umask)
         try:
-            return await body(*arguments, AsSuperuser(context, member) if is_capable else Caller(pid, uid, gid, member))
+            return await body(*arguments, again)
         except OperationRefused:  # cluster.toml does not allow this client to act as user 0.
             raise refused from None
 
@@ -335,7 +356,7 @@ class NonRootRequestRunner:
         if shown is None:
             self._require_known_to_kernel([attributes for _, attributes in present], asked)
             who = _with_groups(who, [need for need, _ in present])
-        lacking = [(need, now) for need, now in present if not need.is_met(now.mode, now.uid, now.gid, who)]
+        lacking = [(need, now) for need, now in present if not need.is_met(*permissions_of(now), who)]
         if shown is None:
             return who, bool(lacking) and not any(_is_inconclusive(need, who) for need, _ in lacking)
         held = held_by(thread) if lacking else None
@@ -365,7 +386,7 @@ class NonRootRequestRunner:
         is_outdated = False
         for now in objects:
             mode, *owners = in_kernel.of.get(now.fileid, (0,))
-            if (mode ^ now.mode) & _ACCESS_BITS or owners != [now.uid, now.gid]:
+            if (mode ^ now.mode) & _ACCESS_BITS or owners != [now.uid, now.gid, now.extension.acl]:
                 self._files.learn(now, asked)
                 self._files.kernel.invalidate(now.fileid)
                 is_outdated = True
@@ -392,7 +413,7 @@ def _is_inconclusive(need: AccessCheck, who: Credentials) -> bool:
     if now is None:
         return True
     for old in earlier - {now}:
-        mode, uid, gid = old
+        mode, uid, gid, _ = old
         if need.capabilities & _OWNERSHIP and (who.uid == uid != now[1] or _loses_set_id(need.obj, mode)):
             return True
         if need.group is not None and (gid != now[2] or (need.wanted and not mode & stat.S_ISGID)):

@@ -156,7 +156,7 @@ def tell():
         return lambda *needs: callers._reconsider(0, WHO, needs)
 
     yield tell
-    for table in vars(in_kernel).values():
+    for table in (in_kernel.of, in_kernel.former_owners, in_kernel.written):
         table.pop(FILE, None)
 
 

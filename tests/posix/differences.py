@@ -67,11 +67,6 @@ DIFFERENCES: Final = (
         (("xattr", "security_attributes"),),
     ),
     Difference(
-        "There are no access control lists: `system.posix_acl_access` fails with EOPNOTSUPP.",
-        "Replicas decide by owner, group and mode, which is what RFC 1813 has.",
-        (("xattr", "access_control_lists"),),
-    ),
-    Difference(
         "`pathconf` tells 127 for `_PC_LINK_MAX`; a file takes 65,000 links all the same.",
         "glibc answers from a table of file system types in which FUSE is not.",
         (("statvfs", "link_max"),),

@@ -37,8 +37,13 @@ _MTIME_NOW: Final = 1 << 8
 """SETATTR flags that mean "set to the current time". hooks.c passes them in the unused st_nlink."""
 
 
-ModeAndOwner: TypeAlias = tuple[int, int, int]
-"""An object's (mode, uid, gid) at one point in time."""
+ModeAndOwner: TypeAlias = tuple[int, int, int, bytes]
+"""An object's (mode, uid, gid, access ACL) at one point in time."""
+
+
+def permissions_of(attributes: fattr3) -> ModeAndOwner:
+    """Return the attributes that a permission check uses."""
+    return attributes.mode, attributes.uid, attributes.gid, attributes.extension.acl
 
 
 class KernelPermissions:
@@ -51,12 +56,16 @@ class KernelPermissions:
     def __init__(self) -> None:
         self.of: Final[dict[int, ModeAndOwner]] = {}
         self.former_owners: Final[dict[int, set[ModeAndOwner]]] = {}
-        """Each object's earlier (mode, uid, gid) values since its last SETATTR."""
+        """Each object's earlier values since its last SETATTR."""
         self.written: Final[dict[int, set[ModeAndOwner]]] = {}
-        """Each open file's earlier (mode, uid, gid) values since it was opened for writing."""
+        """Each open file's earlier values since it was opened for writing."""
+        self.old_acls: Final[set[int]] = set()
+        """Objects whose ACL has changed since their last GETATTR, before which the kernel drops its cached ACLs."""
 
     def change(self, obj: int, new: ModeAndOwner) -> None:
-        """Record that the kernel is being sent a new mode, owner or group."""
+        """Record that the kernel is being sent a new mode, owner, group or ACL."""
+        if obj in self.of and (new[3] or self.of[obj][3]):
+            self.old_acls.add(obj)
         self._supersede(obj)
         self.of[obj] = new
 
@@ -71,6 +80,7 @@ class KernelPermissions:
             self.former_owners.pop(obj, None)
             self.written.pop(obj, None)
         self.of.pop(obj, None)
+        self.old_acls.discard(obj)
         return not is_known
 
     def _supersede(self, obj: int) -> None:
@@ -101,11 +111,11 @@ def times_set_to_now(wanted: pyfuse3.EntryAttributes) -> tuple[bool, bool]:
 def entry_attributes(attributes: fattr3, attr_timeout: float, entry_timeout: float = 0.0) -> pyfuse3.EntryAttributes:
     """Convert NFS attributes into pyfuse3's, with timeouts in seconds.  The generation is 0: ids are never reused."""
     kind, mode, nlink, uid, gid, size, used, rdev, _, obj, atime, mtime, ctime, _, _ = attributes
-    if in_kernel.of.get(obj) != (mode, uid, gid):
-        in_kernel.change(obj, (mode, uid, gid))
+    if in_kernel.of.get(obj) != (permissions := (mode, uid, gid, attributes.extension.acl)):
+        in_kernel.change(obj, permissions)
     entry = pyfuse3.EntryAttributes()
     entry.st_ino = obj
-    entry.attr_timeout = attr_timeout
+    entry.attr_timeout = 0.0 if obj in in_kernel.old_acls else attr_timeout
     entry.entry_timeout = entry_timeout
     entry.st_mode = _FORMAT[kind] | stat.S_IMODE(mode)
     entry.st_nlink = nlink

@@ -78,10 +78,7 @@ static void note(fuse_req_t req)
     X(fsyncdir, (int datasync, info fi), (datasync, fi), ) \
     X(getxattr, (const char *name, size_t size), (name, size), ) \
     X(listxattr, (size_t size), (size), ) \
-    X(removexattr, (const char *name), (name), ) \
-    /* Hide the flags, or pyfuse3 would test for the attribute first, which races with other mounts. */ \
-    X(setxattr, (const char *name, const char *value, size_t size, int flags), (name, value, size, 0), \
-      current->flags = flags)
+    X(removexattr, (const char *name), (name), )
 
 #define DEFINE(name, parameters, arguments, more) \
     static void on_##name(fuse_req_t req, fuse_ino_t ino, LIST parameters) \
@@ -92,15 +89,37 @@ static void note(fuse_req_t req)
     }
 KNOWN(DEFINE)
 
+/* Only the long form of SETXATTR (protocol 7.33) says whether setting an ACL clears the set-gid bit.  libfuse does not
+ * pass that on, so the form is requested without its knowledge, and it takes the two extra words for the name. */
+enum { LONG_SETXATTR = 1 << 29, CLEARS_SET_GID = 1, KEEPS_SET_GID = 0x100 };
+static uint32_t flags_to_add, added_flags;
+
+static void on_setxattr(fuse_req_t req, fuse_ino_t ino, const char *name, const char *value, size_t size, int flags)
+{
+    if (added_flags & LONG_SETXATTR) {
+        uint32_t extra[2];
+        memcpy(extra, name, sizeof extra);
+        name += sizeof extra;
+        value = name + strlen(name) + 1;
+        if (!(extra[0] & CLEARS_SET_GID) && !strcmp(name, "system.posix_acl_access"))
+            flags |= KEEPS_SET_GID;
+    }
+    note(req);
+    /* Hide the flags, or pyfuse3 would test for the attribute first, which races with other mounts. */
+    current->flags = flags;
+    pyfuse3.setxattr(req, OBJECT(ino), name, value, size, 0);
+}
+
 /* libfuse before 3.17 accepts FUSE_CAP_PARALLEL_DIROPS, but leaves it out of its reply to INIT.  The kernel then sends
  * the lookups of a directory one at a time.  So add the flag to that reply, the next one that libfuse writes. */
-static int adds_parallel_dirops;
-
 static ssize_t write_reply(int fd, const struct iovec *parts, int count)
 {
-    if (adds_parallel_dirops && count == 2 && parts[1].iov_len >= FUSE_COMPAT_22_INIT_OUT_SIZE)
-        ((struct fuse_init_out *)parts[1].iov_base)->flags |= FUSE_PARALLEL_DIROPS;
-    adds_parallel_dirops = 0;
+    if (flags_to_add && count == 2 && parts[1].iov_len >= FUSE_COMPAT_22_INIT_OUT_SIZE) {
+        struct fuse_init_out *reply = parts[1].iov_base;
+        added_flags = flags_to_add & ~reply->flags;
+        reply->flags |= added_flags;
+    }
+    flags_to_add = 0;
     return writev(fd, parts, count);
 }
 
@@ -115,7 +134,12 @@ static void on_init(void *data, struct fuse_conn_info *connection)
         connection->want &= ~FUSE_CAP_AUTO_INVAL_DATA;
     pyfuse3.init(data, connection);
     connection->want |= connection->capable & FUSE_CAP_PARALLEL_DIROPS;
-    adds_parallel_dirops = !!(connection->want & FUSE_CAP_PARALLEL_DIROPS);
+    added_flags = 0;
+    flags_to_add = connection->want & FUSE_CAP_PARALLEL_DIROPS ? FUSE_PARALLEL_DIROPS : 0;
+    if (connection->want & FUSE_CAP_POSIX_ACL) {
+        connection->want |= connection->capable & FUSE_CAP_DONT_MASK; /* A default ACL overrides the umask. */
+        flags_to_add |= connection->proto_minor >= 33 ? LONG_SETXATTR : 0;
+    }
 }
 
 static void on_readlink(fuse_req_t req, fuse_ino_t ino)
@@ -206,7 +230,7 @@ static struct fuse_session *new_versioned_session(struct fuse_args *args, const 
         pyfuse3 = ours;
 #define SET(name, ...) ours.name = on_##name;
         KNOWN(SET)
-        SET(init) SET(readlink) SET(symlink) SET(fallocate) SET(lseek) SET(copy_file_range)
+        SET(init) SET(readlink) SET(symlink) SET(setxattr) SET(fallocate) SET(lseek) SET(copy_file_range)
         if (current->locks) {
             SET(getlk) SET(setlk) SET(flock)
         }
