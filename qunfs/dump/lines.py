@@ -2,7 +2,7 @@
 
 Names, symlink targets and extended attributes are bytes, and are written in base64 unless they are valid UTF-8.  Ids
 are written in hex, like the file names in a contents folder.  Ids and times are strings, because many JSON parsers keep
-only 53 bits of a number.
+only 53 bits of a number.  ACLs are written in hex, as :mod:`qunfs.objects.acl` stores them.
 """
 
 import json
@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from qunfs.compat.old_names import attributes_of
+from qunfs.objects import acl
 from qunfs.objects.codes import COOKIE_MAX, STORE_BYTES, ftype3
 from qunfs.objects.directory import is_dot, parse_name
 from qunfs.objects.dump_loading import parse_attributes
@@ -41,6 +42,7 @@ _MODE: Final = re.compile(r"[0-7]{4}")
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 _FINGERPRINT: Final = re.compile(r"[0-9a-f]{32}")
 _ROOT: Final = re.compile(r"[0-9a-f]{66}")
+_ACLS: Final = ("acl", "default_acl")
 _REQUIRED: Final = object()
 
 
@@ -162,6 +164,7 @@ def _item(item: ObjectMetadata) -> dict[str, Any]:
         found[name] = _time(getattr(attributes, name))
     if attributes.volume:
         found["volume"] = _id(attributes.volume)
+    found |= {name: entries.hex() for name in _ACLS if (entries := getattr(attributes, name))}
     if item.xattrs:
         found["xattrs"] = [[_text(name), _text(value)] for name, value in item.xattrs]
     return found
@@ -315,7 +318,10 @@ def _parse_item(fields: _Fields, obj: int, kind: ftype3, links: int) -> ObjectMe
         device = fields.take("device", list)
     times = fields.time("atime"), fields.time("mtime"), fields.time("ctime")
     xattrs = tuple([(_bytes(name), _bytes(value)) for name, value in fields.take("xattrs", list, [])])
+    if any(name in acl.NAMES for name, _ in xattrs):
+        raise InvalidLine("an ACL belongs in the field 'acl' or 'default_acl', not in 'xattrs'")
     major, minor = device
-    extension = Extension(fields.id("volume") if "volume" in fields else 0)
+    acls = [bytes.fromhex(fields.take(name, str, "")) for name in _ACLS]
+    extension = Extension(fields.id("volume") if "volume" in fields else 0, *acls)
     numbers = (int(kind), mode, links, uid, gid, size, major, minor, *times, store, generation, holes, *extension)
     return ObjectMetadata(parse_attributes(obj, numbers, target), target, xattrs)

@@ -15,6 +15,7 @@ from qunfs.compat.old_names import attributes_of
 from qunfs.dump.copy import EVERYTHING, NamespaceCopy
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
+from qunfs.objects import acl
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import Entry
@@ -81,7 +82,7 @@ class MetadataWalk(Walk):
                 wanted.append(_PendingValue(obj, attributes.ctime, None, "attr.readlink"))
             elif attributes.store == REPLICATED and attributes.size:
                 wanted.append(_PendingValue(obj, attributes.ctime, None, "attr.contents"))
-            wanted += [_PendingValue(obj, attributes.ctime, name) for name in reply.result]
+            wanted += [_PendingValue(obj, attributes.ctime, name) for name in reply.result if name not in acl.NAMES]
         for start in range(0, len(wanted), _VALUES_TOGETHER):
             await self._fetch(wanted[start : start + _VALUES_TOGETHER])
 

@@ -94,7 +94,7 @@ class ExactRestore(Restore):
             kept, now = await self._name_to_keep(top, b""), self._live.item(top)
             owner = self._item(old).attributes.uid  # A different current owner may be an intruder.
             private = sattr3(mode=_KEPT_MODE, uid=owner if now and now.attributes.uid == owner else None)
-            aside = self._made(await self._service.mkdir(SUPERUSER, top, kept.name, private), kept)
+            aside = self._made(await self._make_private(kept, private), kept)
             self.done.kept = self._text(kept)
             for name in going:
                 await self._move(Destination(top, name), Destination(aside, name))

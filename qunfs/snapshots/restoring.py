@@ -18,9 +18,11 @@ from qunfs.blocks.messages import NAMES_MAX
 from qunfs.dump.lines import ObjectMetadata
 from qunfs.mirror.namespace import is_local
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import RENAME_NOREPLACE, CREATE3res, createmode3, ftype3, nfsstat3, sattr3
+from qunfs.nfs.types import RENAME_NOREPLACE, CREATE3res, createmode3, fattr3, ftype3, nfsstat3, sattr3
+from qunfs.objects import acl
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import is_directory
+from qunfs.objects.state import NO_EXTENSION
 from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.catalog import Catalog, Snapshot
@@ -298,10 +300,19 @@ class Restore:
             self._check(status, place)
             self.done.volumes.append(self._text(place))
 
+    async def _make_private(self, place: Destination, private: sattr3) -> CREATE3res:
+        """Create a directory with these attributes, and undo what it inherits from a default ACL."""
+        made = await self._service.mkdir(SUPERUSER, place.where, place.name, private)
+        if made.status is _OK and made.obj_attributes and made.obj_attributes.extension.default_acl:
+            for name in acl.NAMES:
+                self._check((await self._service.removexattr(SUPERUSER, made.obj, name)).status, place)
+            self._check((await self._service.setattr(SUPERUSER, made.obj, private)).status, place)
+        return made
+
     async def _draft_directory(self, old: int, place: Destination) -> int:
         """Create a directory under its temporary name, or reuse one left by an interrupted restore.  Return its id."""
         draft = self._draft(old)
-        made = await self._service.mkdir(SUPERUSER, place.where, draft, _PRIVATE)
+        made = await self._make_private(place._replace(name=draft), _PRIVATE)
         if made.status is not nfsstat3.NFS3ERR_EXIST:
             return self._made(made, place)
         found = await self._service.lookup(SUPERUSER, place.where, draft)
@@ -331,7 +342,7 @@ class Restore:
         if is_new or (self._overwrite and obj != self._shared_target):
             for name in dict(was.xattrs if was else ()).keys() - dict(item.xattrs).keys():
                 self._check((await self._service.removexattr(SUPERUSER, obj, name)).status, place)
-            await self._fill(obj, item, place)
+            await self._fill(obj, (await self._service.getattr(SUPERUSER, obj)).obj_attributes, item, place)
         if is_new:
             if place.there:  # A rename cannot replace a file with a directory.
                 self._check((await self._service.remove(SUPERUSER, place.where, place.name)).status, place)
@@ -372,7 +383,7 @@ class Restore:
                 if made.status is nfsstat3.NFS3ERR_EXIST:
                     await self._service.remove(SUPERUSER, place.where, draft)
                     made = await self._create(item, place.where, draft)
-                await self._fill(self._made(made, place), item, place)
+                await self._fill(self._made(made, place), made.obj_attributes, item, place)
                 if item.attributes.nlink > 1:
                     if old in self._links or (self._is_in_place and self._old.has_other_names(old)):
                         self.done.unlinked.append(self._text(place))
@@ -411,18 +422,26 @@ class Restore:
 
     # ---- helpers for both files and directories
 
-    async def _fill(self, obj: int, item: ObjectMetadata, place: Destination) -> None:
-        """Give a live object the extended attributes, attributes and root hash of the snapshot's object."""
-        was = item.attributes
+    async def _fill(self, obj: int, live: fattr3 | None, item: ObjectMetadata, place: Destination) -> None:
+        """Give a live object the extended attributes, attributes, ACLs and root hash of the snapshot's object."""
+        was, now = item.attributes, live.extension if live else NO_EXTENSION
         for name, value in item.xattrs:
             self._check((await self._service.setxattr(SUPERUSER, obj, name, value)).status, place)
-        same = sattr3(was.mode, was.uid, was.gid, None, was.atime, was.mtime)
+        # With another ACL, the mode would admit other users.  So the object is private until its ACL is right.
+        mode = was.mode if now.acl == was.acl else was.mode & ~0o077
+        same = sattr3(mode, was.uid, was.gid, None, was.atime, was.mtime)
         if was.type == ftype3.NF3REG and was.size:
             same, stored = same._replace(size=was.size), await self._pinned.lately()
             done = await self._service.commit(SUPERUSER, obj, same, None, item.target, stored, more_holes=was.holes)
         else:
             done = await self._service.setattr(SUPERUSER, obj, same)
         self._check(done.status, place)
+        acls = acl.as_xattrs(was.mode, was.acl, was.default_acl)
+        for name, differs in zip(acl.NAMES, (now.acl != was.acl, now.default_acl != was.default_acl), strict=True):
+            if differs:
+                self._check((await self._service.setxattr(SUPERUSER, obj, name, acls.get(name, b""))).status, place)
+        if mode != was.mode and not was.acl:  # Setting an access ACL also sets the mode.
+            self._check((await self._service.setattr(SUPERUSER, obj, sattr3(was.mode))).status, place)
 
     async def _name(self, old: int, place: Destination, flags: int) -> None:
         """Rename a restored object from its temporary name to its final name."""

@@ -139,6 +139,7 @@ def differences(old: ObjectMetadata, new: ObjectMetadata) -> list[str]:
     is_same = {
         "contents": (old.target, a.size, a.rdev, is_local(a)) == (new.target, b.size, b.rdev, is_local(b)),
         "mode": a.mode == b.mode,
+        "acl": (a.acl, a.default_acl) == (b.acl, b.default_acl),
         "owner": (a.uid, a.gid) == (b.uid, b.gid),
         "mtime": a.mtime == b.mtime or a.type == ftype3.NF3DIR,
         "xattrs": old.xattrs == new.xattrs,

@@ -19,6 +19,7 @@ from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.cluster import config_updates
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ftype3, sattr3
+from qunfs.objects.acl import as_xattrs
 from qunfs.objects.ids import ROOT
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.catalog import choose
@@ -43,6 +44,7 @@ async def picture(core, vault: EncryptedStore, n: int) -> dict:
             if a.type == ftype3.NF3REG:
                 (draft := FileDraft(vault)).begin_at(ContentsVersion(what, a.size))
                 what = await draft.read(0, a.size)
+            xattrs += tuple(as_xattrs(a.mode, a.acl, a.default_acl).items())
             paths.setdefault(obj, set()).add(path)
             found[path] = (what, a.type, a.mode, a.uid, a.gid, a.rdev, path and a.mtime, xattrs, paths[obj])
     return found

@@ -1,0 +1,49 @@
+"""Dumps keep ACLs."""
+
+import io
+import json
+from pathlib import Path
+
+import pytest
+
+from qunfs.dump.lines import InvalidLine, parse_line
+from qunfs.dump.loading import Load
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import LocalError
+from tests.dump.conftest import dump, grow, load, new_core, quiet, tree_of
+from tests.fsck.conftest import Bench
+from tests.objects.acls import ACCESS, DEFAULT, SHARED, encode, getfacl, setfacl, with_entries
+
+STORED = Path(__file__).with_name("dump-protocol-14.jsonl")
+"""A volume /v with the default ACL ``SHARED``, in which the directory d and the file f were created."""
+
+
+async def test_acls_load_only_with_protocol_14(bench: Bench) -> None:
+    await bench.make(ROOT, b"without")
+    assert b"acl" not in (await dump(bench))[0]
+    await setfacl(bench.service, ROOT, with_entries(32), DEFAULT)
+    await grow(bench, names=3)
+    (data, _), other = await dump(bench), new_core()
+    with pytest.RaisesGroup(pytest.RaisesExc(LocalError, match="finish the upgrade")):
+        await Load(other, 1, quiet, protocol=13).run(io.BytesIO(data))
+    await load(other, data)
+    assert tree_of(other) == tree_of(bench.core)
+
+
+async def test_a_stored_dump_with_a_volume_and_acls_loads(bench: Bench) -> None:
+    await load(bench.core, STORED.read_bytes())
+    top = await bench.find(ROOT, b"v")
+    directory, file = await bench.find(top, b"d"), await bench.find(top, b"f")
+    assert (await bench.stat(file)).extension.volume == top
+    assert await getfacl(bench.service, file) == encode("u::rw u:2000:rwx g::r m::r o::")
+    assert await getfacl(bench.service, directory, DEFAULT) == encode(SHARED)
+    assert (await dump(bench))[0].splitlines()[1:-1] == STORED.read_bytes().splitlines()[1:-1]
+
+
+def test_invalid_acls_are_refused() -> None:
+    (line,) = [line for line in map(json.loads, STORED.read_bytes().splitlines()) if line.get("name") == "f"]
+    stored, with_mode = line["acl"], encode(SHARED)[4:].hex()
+    changes = [{"acl": value} for value in (None, 5, "zz", stored[:-2], stored[16:], stored * 9, with_mode)]
+    for change in [*changes, {"default_acl": with_mode}, {"xattrs": [[ACCESS.decode(), ""]]}]:
+        with pytest.raises(InvalidLine):
+            parse_line(json.dumps(line | change).encode())
