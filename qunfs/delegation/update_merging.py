@@ -58,7 +58,9 @@ def _as_create(first: Entry, other: Operation, end: Attributes) -> Entry:
     early, late = parse_changes(changes), _changes_of(other)
     uid = None if early.uid is None and late.uid is None else end.uid
     gid = None if early.gid is None and late.gid is None else end.gid
-    changes = (end.mode, uid, gid, end.size, end.atime, end.mtime, False, end.store or None, None)
+    # The replicas need the umask in the mode's upper half if the directory's default ACL has changed meanwhile.
+    mode = early.mode if late.mode is None and (early.mode or 0) > 0xFFFF else end.mode
+    changes = (mode, uid, gid, end.size, end.atime, end.mtime, False, end.store or None, None)
     member = with_packed_argument(first.member, pack((where, name, obj, changes, end.ctime - first.member.client_time)))
     return Entry(member, first.fresh, b"", first.since, first.load)
 

@@ -6,6 +6,7 @@ from typing import Final
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, sattr3, time_how, wcc_data
 from qunfs.nfsd.xdr import FALSE, TRUE, Reader
 from qunfs.objects.attributes import ID_MAX
+from qunfs.objects.permissions import MODE_BITS
 
 HANDLE_BYTES_MAX: Final = 64
 TEXT_BYTES_MAX: Final = 8192
@@ -40,6 +41,7 @@ def read_sattr(reader: Reader) -> sattr3:
     """Decode an ``sattr3``, the attributes to set."""
     mode, uid, gid = _read_optional_uint(reader), _read_optional_uint(reader), _read_optional_uint(reader)
     size = reader.hyper() if reader.boolean() else None
+    mode = mode and mode & MODE_BITS  # The replicas would take upper bits for permissions that a umask has cleared.
     return sattr3(mode, uid, gid, size, _read_new_time(reader), _read_new_time(reader))
 
 

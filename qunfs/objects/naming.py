@@ -6,6 +6,7 @@ update's session object, which holds the duplicate-request cache.
 
 from typing import Any, Final
 
+from qunfs.objects import acl
 from qunfs.objects.argument_types import PAIR, Nothing, fields, shape_of
 from qunfs.objects.attributes import new_attributes, parse_changes, parse_verifier
 from qunfs.objects.codes import LINK_MAX, PATH_MAX, ftype3, nfsstat3
@@ -46,7 +47,10 @@ def create(call: Invocation) -> int:
             raise Refusal(nfsstat3.NFS3ERR_INVAL)
         node.attributes.ctime += verifier
     elif verifier is not None:
-        node.view.put(VERIFIER_ROW, parse_verifier(verifier))
+        row, default_acl = parse_verifier(verifier), call.node(where).attributes.default_acl
+        if default_acl and changes[0] is None:  # NFSv3 sends the mode later.  Keep the bits that it must not have.
+            row += (0o777 & ~acl.split(default_acl)[0]).to_bytes(2, "big")
+        node.view.put(VERIFIER_ROW, row)
     return node.obj
 
 

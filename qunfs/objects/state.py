@@ -7,7 +7,7 @@
     k COOKIE              the name of the entry with that cookie, so that READDIR can resume in order
     l                     a symlink's target
     r                     the root hash of a file's replicated contents
-    v                     the verifier of an exclusive CREATE, kept until the first SETATTR
+    v                     until the first SETATTR: an exclusive CREATE's verifier, and mode bits a default ACL forbids
     x NAME                an extended attribute
     m                     in the root directory, which is hidden meanwhile: the id of the dump being loaded
     g                     the topology object's generation

@@ -42,7 +42,8 @@ def listxattr(call: Invocation) -> list[bytes]:
     """Handle LISTXATTRS: return all attribute names.  Only the superuser sees those in the ``trusted.`` namespace."""
     node, every = call.node(call.only), is_superuser(call.credentials)
     names = (key[len(XATTR_ROWS) :] for key, _ in _rows(node))
-    return [name for name in names if every or not name.startswith(_TRUSTED)] + list(_acls(node))
+    acls = [name for name in _acls(node) if _is_acl(call, name)]
+    return [name for name in names if every or not name.startswith(_TRUSTED)] + acls
 
 
 @update("attr.setxattr", fields(bytes, bytes, int), grows=True)

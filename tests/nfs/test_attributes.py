@@ -290,7 +290,7 @@ async def test_extended_attributes(house, root, kind):
     assert (await service.setxattr(ALICE, obj, b"trusted.t", b"y")).status is PERM
     assert (await service.setxattr(ROOT_USER, obj, b"trusted.t", b"y")).status is OK
     assert b"trusted.t" not in (await service.listxattr(ALICE, obj)).names
-    assert (await service.setxattr(ROOT_USER, obj, b"system.posix_acl_access", b"")).status is nfsstat3.NFS3ERR_NOTSUPP
+    assert (await service.setxattr(ROOT_USER, obj, b"system.nfs4_acl", b"")).status is nfsstat3.NFS3ERR_NOTSUPP
     for name in (b"", b"user.", b"trusted.", b"security.", b"user.a\0"):
         assert (await service.setxattr(ROOT_USER, obj, name, b"")).status is nfsstat3.NFS3ERR_INVAL
     assert (await service.removexattr(ALICE, obj, b"user.a")).status is OK
