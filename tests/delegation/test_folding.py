@@ -7,6 +7,7 @@ import msgpack
 import pytest
 
 from qunfs.delegation.holder import Mode
+from qunfs.objects.acl import creation_mode
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import AGO_MAX_NS, Call
@@ -210,3 +211,13 @@ def test_a_late_commit_takes_nothing_along_that_would_undo(stage: Stage, holder:
     assert overtaken(stage, holder, setattr_(FILE, atime=7)) == 1
     found = attributes(stage.other)
     assert (found.size, found.atime) == (9, 7)
+
+
+def test_a_merged_create_keeps_the_umask_until_a_chmod(holder: Actor) -> None:
+    call = create(DIR, b"new")
+    argument = msgpack.unpackb(call.argument)
+    mode = argument[3][0] = creation_mode(0o666, 0o022)
+    gather(holder, replace(call, argument=msgpack.packb(argument)))
+    for change, sent in ((wrote(NEW, 9, mtime=5), mode), (chmod(NEW, 0o640), 0o640)):
+        assert gather(holder, change) == 1
+        assert msgpack.unpackb(holder.client.backlog.entries[0].member.argument)[3][0] == sent

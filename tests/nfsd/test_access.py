@@ -5,8 +5,11 @@ from types import SimpleNamespace
 import pytest
 
 from qunfs.nfsd import access, mount_program
+from qunfs.objects.ids import ROOT
+from tests.nfs.conftest import house_on
 from tests.nfsd.caller import ok
 from tests.nfsd.in_process import CHANGING, WITH_HANDLES, exports_of, furnish, nfs, site, top
+from tests.objects.acls import DEFAULT, SHARED, setfacl
 
 __all__ = ["nfs", "site", "top"]
 
@@ -60,6 +63,22 @@ async def test_exports_are_checked_at_every_call(site, nfs, top, line, status, r
     for name in WITH_HANDLES:
         assert (await later.call(name, *arguments[name])).status == (status if name in refused else "OK"), name
     assert site.state.dump() == before
+
+
+@pytest.mark.parametrize("has_unstable_writes", [False, True])
+async def test_reads_and_writes_follow_the_current_acl(site, nfs, top, has_unstable_writes):
+    file, user = await nfs.file(top, data=b"data"), nfs.user(2000)
+    obj, service = (await nfs.stat(file)).fileid, house_on(site.core).service
+    for rights, expected in (("rw", ("OK", "OK", 0x0D)), ("", ("ACCES", "ACCES", 0)), ("r", ("OK", "ACCES", 1))):
+        ok(await (nfs.put(file, b"x") if has_unstable_writes else nfs.commit(file, 0, 0)))
+        await setfacl(service, obj, f"u::rw u:2000:{rights} g:: m::rw o::r")
+        read, written = await user.read(file, 0, 4), await user.put(file, b"y")
+        assert (read.status, written.status, ok(await user.access(file, 0x3F)).access) == expected
+
+
+async def test_upper_mode_bits_are_ignored(site, nfs, top):
+    await setfacl(house_on(site.core).service, ROOT, SHARED, DEFAULT)
+    assert (await nfs.stat(await nfs.file(top, mode=0xFFFF_8000 | 0o600))).mode == 0o600
 
 
 async def test_a_server_that_may_only_read(site, nfs, top):

@@ -1,5 +1,6 @@
 """Linux mounts ``qunfs nfs``.  All tests share a guest and a cluster, which fsck checks after the last."""
 
+import secrets
 import subprocess
 import threading
 import time
@@ -10,11 +11,17 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+import trio
 
+from qunfs.driver.client import open_client
+from qunfs.nfs.service import MetadataService
+from qunfs.objects import REGISTRY
+from qunfs.snapshots.tree_diff import follow, parse_path
 from tests.nfsd.guest import HOST, Guest, booted
 from tests.nfsd.guest_relay import Relay
 from tests.nfsd.guest_site import LIAR, Server, Site, serving
 from tests.nfsd.guest_tree import LARGE, TREE, digests, plant, toolchain
+from tests.objects.acls import ACCESS, DEFAULT, SHARED, setfacl
 
 DIGESTS = "find . -type f -exec md5sum {} +"
 NAMING = {
@@ -61,7 +68,7 @@ def mounted(guest: Guest, server: Site | Server) -> Iterator[Client]:
 @pytest.fixture(scope="module")
 def guest() -> Iterator[Guest]:
     files = {f"/tree/{name}": contents for name, contents in TREE.items()}
-    with booted(["git", "rsync", "dd", *toolchain()], files={**files, "/large": LARGE}) as made:
+    with booted(["git", "rsync", "dd", "setpriv", *toolchain()], files={**files, "/large": LARGE}) as made:
         yield made
 
 
@@ -147,6 +154,33 @@ def test_a_mount_whose_export_has_gone_gets_errors_and_does_not_hang(client: Cli
     finally:
         site.restart()
     assert client.afresh("cat f") == "1\n"
+
+
+def test_acls_are_enforced_and_inherited(client: Client, site: Site) -> None:
+    async def set_acls(*acls: tuple[str, str, bytes]) -> None:
+        async with open_client(site.cluster, "client-3", REGISTRY) as core:
+            for path, text, name in acls:
+                obj = (await follow(core, parse_path(f"{client.directory}/{path}")[1:]))[-1]
+                await setfacl(MetadataService(core, site.cluster.n, secrets.randbits), obj, text, name)
+
+    def may(uid: int, gid: int, script: str) -> bool:
+        user = f"/usr/bin/setpriv --reuid {uid} --regid {gid} --clear-groups"
+        said = client.run(f"{user} sh -ec '{script}' >/dev/null && echo done || true")
+        assert said == "done\n" or "Permission denied" in said
+        return said == "done\n"
+
+    client.run("chmod 755 .; echo data >f; mkdir d")
+    trio.run(set_acls, ("f", SHARED, ACCESS), ("d", SHARED + "x", ACCESS), ("d", SHARED, DEFAULT))
+    client.afresh("umask 002; echo data >d/plain; dd if=f of=d/exclusive conv=excl; mkdir d/d; echo data >d/d/f")
+    assert client.run("stat -c %a d/plain d/exclusive d/d").split() == ["660", "660", "770"]
+    assert may(2000, 2000, "for f in f d/plain d/exclusive d/d/f; do echo more >>$f; cat $f; done; touch d/new")
+    assert may(3000, 0, "cat f")
+    assert not may(3000, 0, "echo more >>f")
+    assert not may(3000, 0, "touch d/other")
+    assert not may(3000, 3000, "cat d/exclusive")
+    trio.run(set_acls, ("f", SHARED.replace("2000", "2001"), ACCESS))  # The mode stays the same.
+    assert not may(2000, 2000, "cat f")
+    assert client.afresh("cat f") == "data\nmore\n"
 
 
 def test_now_is_the_time_of_the_server(client: Client) -> None:

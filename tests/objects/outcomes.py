@@ -13,7 +13,7 @@ from typing import Any
 
 import msgpack
 
-from qunfs.objects import REGISTRY, locks, receipts
+from qunfs.objects import REGISTRY, acl, locks, receipts
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, new_id, type_of
 from qunfs.objects.lock_names import mailbox_of, revocation_list_of
@@ -23,8 +23,9 @@ from qunfs.objects.state import ACCESS, unpack_attributes, unpack_header
 from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object, new_lease, next_serial, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import FINAL_KEY, Credentials, MethodClass, Operation
-from qunfs.protocol.model.protocol_numbers import PROTOCOL, version_in
+from qunfs.protocol.model.protocol_numbers import PROTOCOL, SHARING, version_in
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
+from tests.objects.acls import SHARED, encode, with_entries
 from tests.support.local_qu import START_NS, State
 
 COUNTER = 900
@@ -33,6 +34,9 @@ NO_NAMES = [b".", b"..", b"a/b", b"", b"n" * 256, b"\0"]
 XATTRS = [b"user.a", b"user.a", b"user.b", b"trusted.t", b"security.s"]
 NO_XATTRS = [b"system.x", b"user.", b"", b"u" * 256, b"user.\0"]
 MODES = [0, 0o644, 0o777, 0o4755, 0o6711, 0o2770, 0o1777]
+UMASKED = [acl.creation_mode(0o666, 0o027), (1 << 32) - 2]
+ACLS = [encode(text) for text in (SHARED, "u::rwx g::x g:50:rw m::rwx o::rx", "u::rwx g::rx o::x", with_entries(32))]
+NO_ACLS = [b"", b"\2", encode(""), encode(SHARED)[:-1], encode("u::r u:5:r g:: o::"), encode(with_entries(33))]
 OWNERS = [0, 50, 1000, 2000, (1 << 32) - 2]
 NO_WORDS = [1 << 32, (1 << 32) - 1, -1]
 TIMES = [True, True, 0, START_NS, START_NS + 5, -(1 << 63), (1 << 63) - 1]
@@ -59,7 +63,7 @@ def _lease(serial: int) -> bytes:
 class Tree:
     """Objects of all types, and which ids there are to speak of."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, shared: bool = False) -> None:
         self.state = State(REGISTRY, genesis_rows(1000, 1000, 0o777, START_NS))
         self.sequence = self.serial = 0
         self.ids = [ROOT, COUNTER]
@@ -68,6 +72,10 @@ class Tree:
         file, other, target = (self.new(directory=False) for _ in range(3))
         owner, stranger = PEOPLE[1], PEOPLE[3]
         self.make(owner, "dir.mkdir", (ROOT, b"d", directory, (0o2777, *none[1:])))
+        if shared:
+            self.change(directory, "volume.make", None)
+            self.change(directory, "attr.setxattr", (acl.DEFAULT_NAME, ACLS[0], 0))
+            self.change(ROOT, "attr.setxattr", (acl.DEFAULT_NAME, ACLS[1], 0))
         self.make(owner, "dir.mkdir", (directory, b"s", sub, (0o755, *none[1:])))
         self.make(stranger, "dir.mkdir", (ROOT, b"s", sticky, (0o1777, *none[1:])))
         self.make(owner, "dir.create", (ROOT, b"f", file, (0o6755, *none[1:]), None))
@@ -86,6 +94,12 @@ class Tree:
     def make(self, cred: Credentials, method: str, argument: tuple[Any, ...]) -> None:
         """Have something made that must be."""
         execution, changes = self.run(method, argument, {argument[0], argument[2]}, cred)
+        assert execution.effective, method
+        self.apply(changes)
+
+    def change(self, obj: int, method: str, argument: Any) -> None:
+        """Update one object as the superuser."""
+        execution, changes = self.run(method, argument, {obj}, PEOPLE[0])
         assert execution.effective, method
         self.apply(changes)
 
@@ -148,7 +162,7 @@ def _sattr() -> tuple[Any, ...]:
     def some(good: Sequence[Any], bad: Sequence[Any]) -> Any:
         return _mostly(good, bad) if rng.random() < 0.2 else None
 
-    words = (some(MODES, NO_WORDS), some(OWNERS, NO_WORDS), some(OWNERS, NO_WORDS))
+    words = (some(MODES + UMASKED, NO_WORDS), some(OWNERS, NO_WORDS), some(OWNERS, NO_WORDS))
     times = (some(TIMES, NO_TIMES), some(TIMES, NO_TIMES))
     rest = (rng.random() < 0.2, some(STORES, NO_STORES), some([0], [1, 1 << 63]))
     return (*words, some(SIZES, NO_SIZES), *times, *rest)
@@ -297,6 +311,10 @@ def _piece(tree: Tree) -> tuple[Any, ...]:
     rdev = (8, 1) if kind == 3 else (0, 0)
     owner, times = (rng.choice(OWNERS), rng.choice(OWNERS)), tuple(rng.randrange(START_NS) for _ in range(3))
     attributes = (kind, rng.choice(MODES), 2, *owner, size, *rdev, *times, store, 0)
+    if rng.random() < 0.2:
+        entries, odd = acl.parse(rng.choice(ACLS)), [value[4:] for value in ACLS + NO_ACLS]
+        acls = _mostly([acl.split(entries)[1]], odd), _mostly([entries * (kind == 2)], odd)
+        attributes += (0, _mostly([0, tree.ids[2]], VALUES), *acls)
     xattrs = tuple((_mostly(XATTRS, [b""]), b"v") for _ in range(rng.randrange(2)))
     entries = tuple((b"n%d" % at, tree.new(directory=False), 1, 3 + at) for at in range(rng.randrange(3)))
     rest = (ROOT, _mostly([9], [3]), entries) if kind == 2 else (0, 0, ())
@@ -304,7 +322,13 @@ def _piece(tree: Tree) -> tuple[Any, ...]:
 
 
 def _xattr(_tree: Tree) -> bytes:
-    return _mostly(XATTRS, NO_XATTRS)
+    return _mostly([*XATTRS, *acl.NAMES], NO_XATTRS)
+
+
+def _setxattr(tree: Tree) -> tuple[bytes, bytes, int]:
+    name = _xattr(tree)
+    value = rng.choice(ACLS * 3 + NO_ACLS) if name in acl.NAMES else b"v" * _mostly([0, 5, 20_000], [61_441])
+    return name, value, _mostly([0, 0, 1, 2], [3])
 
 
 def _tag() -> bytes:
@@ -354,7 +378,7 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "attr.removed": _nothing,
     "attr.removexattr": _xattr,
     "attr.setattr": lambda _: (_sattr(), _mostly([None], [1, START_NS])),
-    "attr.setxattr": lambda _: (_xattr(_), b"v" * _mostly([0, 5, 20_000], [61_441]), _mostly([0, 0, 1, 2], [3])),
+    "attr.setxattr": _setxattr,
     "attr.verify": lambda _: rng.choice([b"verifier", b"another.", b"short"]),
     "counter.fetch": _nothing,
     "counter.increment": lambda _: rng.choice([None, 1, -1, 1 << 62, (1 << 64) - 1]),
@@ -491,7 +515,7 @@ def outcomes(seed: int, cases: int) -> Iterator[str]:
     methods = sorted(name for name in ARGUMENTS if REGISTRY.find(name, version_in(DEFAULT_LIMITS.protocol)))
     for case in range(cases):
         if case % (12 * len(methods)) == 0:
-            tree = Tree()
+            tree = Tree(shared=DEFAULT_LIMITS.protocol >= SHARING and rng.random() < 0.5)
         method = methods[case % len(methods)]
         before = tree.all_rows() if method == "load.begin" else None  # the others need the root directory
         argument = ARGUMENTS[method](tree)

@@ -18,6 +18,7 @@ from qunfs.objects.ids import ROOT
 from tests.nfs.conftest import ROOT_USER
 from tests.nfsd.locks.client import BLOCKED, COOKIE, DENIED, FAILED, GRANTED, NLM, NOLOCKS, NSM, PORTMAP, ROFS, STALE
 from tests.nfsd.locks.conftest import until
+from tests.objects.acls import setfacl
 
 
 async def test_ranges_hold_between_machines_processes_and_exports(site):
@@ -30,6 +31,16 @@ async def test_ranges_hold_between_machines_processes_and_exports(site):
             assert await other.test(2**64 - 1, 2**64 - 1) == (True, 25, 0)
             assert await other.lock(exclusive=False) == DENIED
         assert await ann.lock(exclusive=False) == await bob.lock(exclusive=False) == GRANTED
+
+
+async def test_locks_follow_the_acl(site):
+    file = await site.house.find(ROOT, b"file")
+    await setfacl(site.house.service, file, "u::rw u:5:rw u:6: u:7:r g::r m::rw o::r")
+    async with site.serving() as (ann, _):
+        assert await replace(ann, uid=5).lock(0, 9) == GRANTED
+        assert await replace(ann, uid=6).lock(10, 9, exclusive=False) == FAILED
+        assert await replace(ann, uid=7).lock(10, 9) == FAILED
+        assert await replace(ann, uid=7).lock(10, 9, exclusive=False) == GRANTED
 
 
 async def test_a_lock_needs_a_good_handle_and_permission(site, caplog):
