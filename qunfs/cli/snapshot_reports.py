@@ -141,7 +141,7 @@ def tell_restored(snapshot: Snapshot, done: RestoreResult, is_in_place: bool, dr
     outcome = f"{done.made:,} restored, {done.replaced:,} replaced, {done.unchanged:,} unchanged, {done.left:,} left"
     print(f"from snapshot {snapshot}: {outcome}")
     if done.kept:
-        print(f"what was replaced is kept as {done.kept}")
+        print(f"what was replaced is kept as {', '.join([done.kept, *done.also_kept])}")
         print("programs, shells and mounts that had it open still use that: restart them before you remove it")
     elif DIFFERS in done.reasons.values() and is_in_place:
         print("to replace what differs, add --exact or --overwrite; to have both, add --to with a new path")

@@ -2,7 +2,7 @@
 
 import secrets
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 from qunfs.mirror.namespace import is_local
@@ -12,7 +12,7 @@ from qunfs.objects.ids import ROOT, is_directory
 from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.restoring import DRAFT, Destination, Restore
-from qunfs.snapshots.tree_diff import Change, Path, list_directory, pairs, path_text
+from qunfs.snapshots.tree_diff import Change, Pair, Path, list_directory, pairs, path_text
 
 KEPT: Final = b".replaced-"
 _KEPT_MODE: Final = 0o700
@@ -24,15 +24,14 @@ class ExactRestore(Restore):
     mounted: Collection[int] = ()
     """Ids of mounted directories.  A mount would follow a moved directory, so only their entries are swapped."""
     _replaced: Destination | None = None
-    _kept_earlier: Collection[bytes] = ()
-    _keeps_top = False
+    _staying: Mapping[Path, Collection[bytes]] = {}
+    """Map from the path of each directory that must keep its id to the names of the earlier backups in it."""
     _is_exact = True
 
     def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:
-        self._keeps_top = is_directory(old) and (there in (ROOT, *self.mounted) or self._live.is_volume(there))
-        self._kept_earlier = {name for name, obj in self._live.entries(there) if self._is_kept(old, name, obj)}
+        self._staying = self._find_staying(target, old, there)
         for change in found:
-            if self._keeps_top and change.kind == "added" and change.path[len(target)] in self._kept_earlier:
+            if change.kind == "added" and self._is_in_backup(change.path):
                 continue
             if there and not self._is_in_place:
                 raise LocalError(f"{path_text(target)} exists; with --exact, --to needs a new path")
@@ -41,26 +40,41 @@ class ExactRestore(Restore):
             was, now = self._old.item(a), self._live.item(b)
             if was and now and (is_local(was.attributes) or (a in self._damaged and was.target != now.target)):
                 raise LocalError(f"{path_text(names)}: the snapshot lacks its contents; move it away, or use --to")
-            if self._live.is_volume(b) and self._replaces(names[len(target) :]):
-                raise LocalError(
-                    f"{path_text(names)} is a volume, and its clients would stay in the replaced tree; restore "
-                    "volumes and the paths beside them one by one, or use --overwrite or --to"
-                )
+            if self._live.is_volume(b) and self._moves_aside(tuple(names)):
+                self.done.reasons[path_text(names)] = "the snapshot lacks this volume, so it is in the replaced tree"
         self._links.clear()  # These hard links point into the tree that will be replaced.
 
     def _is_unchanged(self) -> bool:
         return not self.done.plan.names and self._live.is_complete()
 
-    def _replaces(self, below: Path) -> bool:
-        """Return whether the live object at a path relative to the target is in use and will be moved aside."""
-        stays = self._keeps_top and (not below or below[0] in self._kept_earlier)
-        return not (stays or self._is_unchanged() or any(name.startswith(DRAFT) for name in below))
+    def _find_staying(self, target: Path, old: int, there: int | None) -> dict[Path, set[bytes]]:
+        """Find the directories that clients hold by id: the root or a mounted target, volumes, and those above them."""
+        staying: dict[Path, set[bytes]] = {}
+        along: list[Pair] = []
+        for a, b in pairs(self._old, self._live, (old, there), names := list(target)):
+            along[len(names) - len(target) :] = [(a, b)]
+            is_held = b == there and is_directory(old) and (b in (ROOT, *self.mounted) or self._live.is_volume(b))
+            if is_held or (is_directory(b or 0) and self._live.is_volume(b) and self._old.is_volume(a)):
+                for depth, (was, now) in enumerate(along, len(target)):
+                    if was and (path := tuple(names[:depth])) not in staying:
+                        staying[path] = {name for name, obj in self._live.entries(now) if self._is_kept(was, name, obj)}
+        return staying
+
+    def _is_in_backup(self, path: Path) -> bool:
+        """Return whether a path lies in the backup of an earlier exact restore."""
+        backups = [(depth, name) for depth, name in enumerate(path) if name.startswith(KEPT)]
+        return any(name in self._staying.get(tuple(path[:depth]), ()) for depth, name in backups)
+
+    def _moves_aside(self, path: Path) -> bool:
+        """Return whether the live directory at a path is in use and will become part of a backup."""
+        stays = path in self._staying or self._is_in_backup(path) or self._is_unchanged()
+        return not (stays or any(name.startswith(DRAFT) for name in path))
 
     async def _restore(self, old: int, place: Destination) -> None:
         if not place.there or self._is_unchanged():
             await super()._restore(old, place)
-        elif self._keeps_top:
-            await self._swap_entries(old, place.there, place)
+        elif self._staying:
+            await self._swap_entries(old, place.there, place, min(self._staying, key=len))
         else:
             self._replaced = place._replace(there=None)
             await super()._restore(old, self._replaced)
@@ -79,22 +93,29 @@ class ExactRestore(Restore):
             raise LocalError(f"{self._text(place)}: {swapped.status.name}; move it away, and run this again")
         self.done.replaced, self.done.kept = 1, self._text(kept)
 
-    async def _swap_entries(self, old: int, top: int, place: Destination) -> None:
+    async def _swap_entries(self, old: int, top: int, place: Destination, path: Path) -> None:
         """Replace the entries of the directory ``top``, which itself must stay in place.
 
-        All live entries move out before any restored one moves in, so that old and new files never mix.
+        All live entries move out before any restored one moves in, so that old and new files never mix.  Subdirectories
+        that must stay in place too get their own backups.
         """
         draft = Destination(top, self._draft(old))
         built = await self._draft_directory(old, draft)
         self._path.append(place.name)
+        remaining = {draft.name, *self._staying[path]}
         for name, obj in self._old.entries(old):
-            await super()._restore(obj, Destination(built, name, self._live.child(built, name)))
+            if (*path, name) in self._staying and (live := self._live.child(top, name)):
+                remaining.add(name)
+                await self._swap_entries(obj, live, Destination(top, name, live), (*path, name))
+            else:
+                await super()._restore(obj, Destination(built, name, self._live.child(built, name)))
         names = await list_directory(self._service, top)
-        if going := [name for name in names if name != draft.name and name not in self._kept_earlier]:
+        if going := [name for name in names if name not in remaining]:
             kept, now = await self._name_to_keep(top, b""), self._live.item(top)
             owner = self._item(old).attributes.uid  # A different current owner may be an intruder.
             private = sattr3(mode=_KEPT_MODE, uid=owner if now and now.attributes.uid == owner else None)
             aside = self._made(await self._make_private(kept, private), kept)
+            self.done.also_kept += filter(None, [self.done.kept])
             self.done.kept = self._text(kept)
             for name in going:
                 await self._move(Destination(top, name), Destination(aside, name))

@@ -85,6 +85,8 @@ class RestoreResult:
     plan: Plan = field(default_factory=Plan)
     volumes: list[str] = field(default_factory=list)
     """Restored volumes that have a different id than in the snapshot, so that their clients must be added again."""
+    also_kept: list[str] = field(default_factory=list)
+    """Further paths like ``kept``, because replaced files cannot leave their volume."""
 
 
 class Destination(NamedTuple):

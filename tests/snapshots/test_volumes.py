@@ -64,7 +64,7 @@ async def check_confined(site: Site) -> None:
 def test_a_live_volume_keeps_its_id(small: Site) -> None:
     top, before = plant_volume(small), small.live()
     assert restore(small, "/ --exact")["kept"] is None
-    for words in ("/", "/t --overwrite", "/t/v", "/t/v/d --exact", "/t/v --exact"):
+    for words in ("/", "/t --overwrite", "/t/v", "/t/v/d --exact", "/t/v --exact", "/t --exact", "/ --exact"):
         small.do(remove_all, top)
         small.do(lambda user: user.service.mkdir(SUPERUSER, top, b"d", sattr3(mode=0o755)))
         assert restore(small, words)["volumes"] == []
@@ -72,8 +72,14 @@ def test_a_live_volume_keeps_its_id(small: Site) -> None:
     after = small.live()
     assert without_kept(after) == before
     for path in ("/", "/t"):
-        assert "/t/v is a volume" in small.text("snapshot restore", "latest", path, "--exact", code=1)
+        assert restore(small, f"{path} --exact")["kept"] is None
     assert small.live() == after
+    newer = small.do(make_volume, "/t/newer")
+    done = restore(small, "/ --exact", code=4)
+    assert list(done["reasons"]) == ["/t/newer"]
+    assert [path.partition(".")[0] for path in (done["kept"], *done["also_kept"])] == ["/t/", "/t/v/"]
+    assert small.do(volume_of, done["kept"] + "/newer") == newer
+    assert without_kept(small.live()) == before
     small.text("fsck")
 
 
