@@ -14,7 +14,7 @@ from tests.deploy.site import GUIDES
 from tests.rolling import releases
 from tests.support.programs import eventually, needs
 
-pytestmark = needs("git", "curl")
+pytestmark = needs("git", "curl", "setfacl")
 
 DIR = "/srv/qunfs"
 EXAMPLE = re.compile(r"^(admin|server\d)# (.*\n(?:> .*\n)*)((?:(?!```|admin# |server\d# ).*\n)*)", re.MULTILINE)
@@ -100,6 +100,9 @@ class Drill:
         self.admin(f"{renew_units}\nsystemctl restart qunfs-upkeep")
         self.admin("systemctl stop workload; umount /mnt/qunfs; mount /mnt/qunfs; systemctl start workload")
         self.admin(f"qunfs upgrade {DIR} --finish")
+        self.distribute()
+
+    def distribute(self) -> None:
         for host in sorted(self.units.keys() - {"admin"}):
             self.admin(f"ssh {host} qunfs accept {DIR} - --yes <{DIR}/cluster.toml")
 
@@ -139,6 +142,37 @@ class Drill:
         assert "is kept as /.replaced-" in self.admin(f"qunfs snapshot restore {DIR} drill /mnt/qunfs --exact")
         self.admin("grep -q damaged /mnt/qunfs/.replaced-*/rounds.db; rm -r /mnt/qunfs/.replaced-*")
         self.admin("cp /var/workload.then /var/workload.rounds; systemctl start workload")
+
+    def share(self) -> None:
+        """Create a volume with an ACL in it, as the guide does."""
+        self.admin(block_with("sharing.md", "--volume"))
+        self.distribute()
+        assert " 20G " in self.admin(block_with("sharing.md", "df -h"))
+        self.admin(f"({block_with('sharing.md', 'setfacl')})")
+        self.admin(f"getfacl -Rp /mnt/ann >/var/acls; qunfs snapshot take {DIR} --label shared")
+
+    def restore_volume(self) -> None:
+        self.admin("setfacl -Rb /mnt/ann/plans; echo damaged >/mnt/ann/plans/next")
+        self.admin(f"qunfs snapshot restore {DIR} shared /teams/ann --exact; rm -r /mnt/qunfs/teams/ann/.replaced-*")
+
+    def verify_volume(self) -> None:
+        """Check, through a new mount, that the volume still has its border and that its ACL still decides."""
+        self.admin(f"qunfs umount /mnt/ann; qunfs mount {DIR} /mnt/ann --client ann")
+        self.admin("getfacl -Rp /mnt/ann | diff - /var/acls")
+        assert self.admin("runuser -u nobody cat /mnt/ann/plans/next") == "draft\n"
+        for command, error in (
+            ("runuser -u daemon cat /mnt/ann/plans/next", "Permission denied"),
+            ("ln /mnt/qunfs/rounds.db /mnt/qunfs/teams/ann", "cross-device"),
+        ):
+            assert error in self.hosts.attempt("admin", command).stdout
+
+    def end_sharing(self) -> None:
+        """Restore the volume once more, from before the resize, and then remove it."""
+        self.verify_volume()
+        self.restore_volume()
+        self.verify_volume()
+        self.admin(f"qunfs umount /mnt/ann; qunfs client remove {DIR} ann; rm -r /mnt/qunfs/teams")
+        self.distribute()
 
     def reboot(self) -> None:
         self.hosts.reboot(*self.units.keys() - {"admin"})
@@ -216,9 +250,12 @@ def test_on_one_host(drill: Drill) -> None:
     drill.upgrade()
     drill.verify()
 
+    drill.share()
+    drill.restore_volume()
     drill.admin(f"qunfs resize {DIR} -b 0 -t 1; rm -r {DIR}/servers/0; curl -sf 127.0.0.1:9470/metrics")
     drill.units = {"admin": [0, 1, 2, 3]}
     drill.verify()
+    drill.end_sharing()
 
     drill.admin(f"systemctl stop qunfs-server@3; rm -r {DIR}/servers/*.3/{{data,blocks}}")
     drill.verify_degraded()
@@ -271,9 +308,12 @@ def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
 
     drill.follow("operations.md", "Rotating a server's keys")  # from a bundle's keys to a card's
 
+    drill.share()
+    drill.restore_volume()
     drill.resize_with_bundles()
     drill.units |= {"server4": [3], "server5": [], "server6": [4], "server7": [5]}
     drill.verify()
+    drill.end_sharing()
 
     drill.restore()
     drill.verify()
