@@ -29,7 +29,8 @@ _REASONS: Final = {
 def make_volume(cluster: Cluster, path: str, client: Client, say: Callable[[str], None]) -> int:
     """Return the id of the volume at a path, after creating it if necessary.  Raises LocalError.
 
-    A new top directory belongs to a user for whom ``client`` may act.  An existing one keeps its owner.
+    New directories belong to the root directory's owner, who may have no way to act as user 0 on a mount.  If
+    ``client`` may not act for that owner, a new top directory goes to a user for whom it may.
     """
     names = [name for name in path.split("/") if name not in ("", ".")]
     if not path.startswith("/") or ".." in names:
@@ -47,17 +48,21 @@ def make_volume(cluster: Cluster, path: str, client: Client, say: Callable[[str]
         )
 
     async def make(_core: QuClient, service: MetadataService) -> int:
-        obj, walked, owner = service.root, "", credentials_of(client)
+        obj, walked = service.root, ""
+        got = await service.getattr(SUPERUSER, obj)
+        if (root := got.obj_attributes) is None:
+            raise _error(path, got.status)
+        owner = credentials_of(client, root.uid, root.gid)
         for depth, name in enumerate(names, 1):
             walked, is_top = f"{walked}/{name}", depth == len(names)
-            found = await _ensure_directory(service, obj, walked, owner if is_top else SUPERUSER)
+            found = await _ensure_directory(service, obj, walked, owner if is_top else Credentials(root.uid, root.gid))
             if found.extension.volume and not is_top:
                 raise LocalError(f"--volume: {walked} is a volume, and volumes do not nest; give it, or a path outside")
             obj = found.fileid
         if (status := (await service.make_volume(SUPERUSER, obj)).status) is not nfsstat3.NFS3_OK:
             raise _error(walked, status)
         say(f"volume {obj} is {walked}, with owner {found.uid}:{found.gid} and mode {found.mode:o}")
-        if owner.uid and client.rights == "rw":
+        if credentials_of(client).uid and client.rights == "rw":
             say(f"to let other users write there, run chown or chmod on it in a mount of {admin}")
         return obj
 

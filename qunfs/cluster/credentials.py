@@ -33,11 +33,11 @@ def missing_volume(name: str) -> LocalError:
     )
 
 
-def credentials_of(client: Client) -> Credentials:
-    """Return a uid and gid that a client may act as: root's if allowed, else the current user's, else the lowest."""
+def credentials_of(client: Client, uid: int = 0, gid: int = 0) -> Credentials:
+    """Return a uid and gid that a client may act as: these if allowed, else the current user's, else the lowest."""
 
-    def allowed(own: int, lowest: int, highest: int) -> int:
+    def allowed(wanted: int, own: int, lowest: int, highest: int) -> int:
         lowest = max(lowest, int(client.squash != "none"))
-        return next((number for number in (0, own) if lowest <= number <= highest), lowest)
+        return next((number for number in (wanted, own) if lowest <= number <= highest), lowest)
 
-    return Credentials(allowed(os.getuid(), *client.uids), allowed(os.getgid(), *client.gids))
+    return Credentials(allowed(uid, os.getuid(), *client.uids), allowed(gid, os.getgid(), *client.gids))

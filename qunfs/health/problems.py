@@ -209,16 +209,17 @@ def _of_growth(view: ClusterView) -> Iterator[Problem]:
         for server, replica in view.status.replicas.items():
             level, allowance, total = replica.growth.get(client.index, (0, 0, 0))
             if 2 * level > allowance > 0:
-                percents[server] = 100 * level // allowance
+                percents[server] = math.ceil(100 * level / allowance)
             total = min(total, int(replica.count("bytes_used")))
             free = replica.count("bytes_free") if "bytes_free" in replica.values else math.inf
             if total > max(_GROWTH_MIN, 0 if replica.is_full else free / _GROWTH_MARGIN):
                 large_totals[server] = total
         facts = []
         if percent := view.status.highest(percents):
-            facts.append(f"has used {percent}% of its daily allowance for metadata (beyond 100% it gets ENOSPC)")
+            effect = "so it gets ENOSPC" if percent > 100 else "beyond 100% it gets ENOSPC"
+            facts.append(f"has used {percent}% of its daily allowance for metadata ({effect})")
         if total := view.status.highest(large_totals):
-            facts.append(f"has added {total >> 20:,} MiB of metadata, which is much for the replicas' free space")
+            facts.append(f"has added {total >> 20:,} MiB of metadata, a lot compared with the replicas' free space")
         if facts:
             yield Problem(Code.CLIENT_GROWING, None, f"client {client.name} {' and '.join(facts)}")
 

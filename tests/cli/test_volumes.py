@@ -109,6 +109,21 @@ def test_a_refused_client_leaves_nothing_behind(site):
     assert not (site.c / "clients/new").exists()
 
 
+@local_only
+def test_new_directories_belong_to_the_owner_of_the_root(site):
+    def give_root_to(uid, gid):
+        with site.mounted("client-2") as root:
+            os.chown(root, uid, gid)
+
+    give_root_to(1234, 56)
+    try:
+        assert here("client", "add", site.c, "own", "--volume", "/own/top")[0] == 0
+    finally:
+        give_root_to(0, 0)
+    for path in (site.whole / "own", site.whole / "own/top"):
+        assert (path.stat().st_uid, path.stat().st_gid) == (1234, 56)
+
+
 def test_commands_and_programs_start_at_the_volume(site):
     top = site.add("ann")
     number = top.stat().st_ino
@@ -281,3 +296,9 @@ def test_status_names_a_growing_client_if_enough_replicas_do(made, row, used, re
     report = {"growth": [row], "bytes_used": used, "bytes_free": 100 * MIB}
     found = problems(view_of(made, dict.fromkeys(range(reporters), report)))
     assert any(one.code is Code.CLIENT_GROWING for one in found) == is_named
+
+
+@pytest.mark.parametrize(("level", "is_refused"), [(4 * MIB, False), (4 * MIB + 1, True)])
+def test_status_says_whether_the_allowance_is_used_up(made, level, is_refused):
+    found = problems(view_of(made, {server: {"growth": [(1, level, 4 * MIB, 0)]} for server in range(6)}))
+    assert any("so it gets ENOSPC" in str(one) for one in found) == is_refused
