@@ -15,7 +15,7 @@ import pyfuse3
 from qunfs.base.bounded_dict import remember
 from qunfs.fuse_client.attribute_requests import AttributeReader, AttributeWriter
 from qunfs.fuse_client.binding.attributes import in_kernel, permissions_of
-from qunfs.fuse_client.binding.handlers import handler
+from qunfs.fuse_client.binding.handlers import current, handler
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3, sattr3, with_extension
 from qunfs.objects import acl
@@ -89,6 +89,7 @@ class AclRequests:
         if name == acl.DEFAULT_NAME and not entries and cached and not cached[0].extension.default_acl:
             return
         await self._set(inode, name, entries, who)
+        current.without_acls = 0
         if name == acl.ACCESS_NAME:
             remember(self._last_set, thread, inode)
             file, newest = self._files.find(inode), self._inodes.newest(inode)

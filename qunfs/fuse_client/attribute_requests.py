@@ -11,7 +11,7 @@ from typing import Final
 import pyfuse3
 
 from qunfs.fuse_client.binding.attributes import entry_attributes, in_kernel, times_set_to_now
-from qunfs.fuse_client.binding.handlers import ContentChange
+from qunfs.fuse_client.binding.handlers import ContentChange, current
 from qunfs.fuse_client.callers import SUPERUSER, CredentialCache, owns_by_capability
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, SETXATTRres, fattr3, ftype3, nfsstat3, sattr3, time_how
@@ -60,7 +60,9 @@ class AttributeReader:
         if seen.type is not _DIRECTORY:
             seen = self._files.with_true_use(seen)
             may_keep = self._files.kernel.answered(seen.fileid, seen.size, self._files.find)
-        return entry_attributes(seen, self._inodes.left(asked) if may_keep else 0.0, entry_timeout)
+        left, (_, acl, default_acl) = self._inodes.left(asked), seen.extension
+        current.without_acls = seen.fileid if left and not (acl or default_acl) else 0
+        return entry_attributes(seen, left if may_keep else 0.0, entry_timeout)
 
     def learn(self, attributes: fattr3 | None, asked: float) -> fattr3:
         """Cache and return the attributes that came with a reply."""

@@ -85,6 +85,7 @@ _POLL_DELAYS_S: Final = (0.0, 0.0, *[0.001] * 50, *[0.01] * 500)
 
 _FLAGS_AT: Final = {"x86_64": {b"2": 2, b"257": 3}, "aarch64": {b"56": 3}}.get(os.uname().machine, {})
 """Index of the flags of open and openat among the fields of /proc/PID/syscall, by system call number."""
+_GETXATTR: Final = {"x86_64": (b"191 ", b"192 "), "aarch64": (b"8 ", b"9 ")}.get(os.uname().machine, ())
 _CREAT: Final = b"85 " if os.uname().machine == "x86_64" else b"none"
 
 _BYTES: Final = 4096
@@ -135,6 +136,8 @@ async def wait_for_call(thread: int) -> bytes:
 @lru_cache(maxsize=256)  # Each component of a path is looked up with the same call.
 def purpose_in(call: bytes) -> SyscallKind:
     """Classify a system call, given as a line of /proc/PID/syscall."""
+    if call.startswith(_GETXATTR) and call.split(b" ")[4:5] == [b"0x0"]:  # ls -l asks for the size of each ACL.
+        return SyscallKind.LOOKS
     if (flags := _flags_of_open(call)) is None:
         return _PURPOSES.get(call.partition(b" ")[0], SyscallKind.UNKNOWN)
     if flags & os.O_PATH:  # No OPEN follows.

@@ -248,6 +248,8 @@ class CurrentRequest(ctypes.Structure):
     armed: int
     """Nonzero if the hooks are to be installed in the next session that is created."""
     top: int
+    without_acls: int
+    """The object whose unexpired attributes were just sent, if it has no ACLs.  The next request resets it to 0."""
 
 
 CurrentRequest._fields_ = [

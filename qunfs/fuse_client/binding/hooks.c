@@ -5,12 +5,14 @@
 #define _FILE_OFFSET_BITS 64
 #define FUSE_USE_VERSION 35
 #include <dlfcn.h>
+#include <errno.h>
 #include <fuse_lowlevel.h>
 #include <link.h>
 #include <linux/fuse.h>
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/uio.h>
+#include <time.h>
 #include <unistd.h>
 
 enum kind { GETLK = 1, SETLK, FLOCK, FALLOCATE, LSEEK, COPY_FILE_RANGE };
@@ -18,7 +20,7 @@ enum kind { GETLK = 1, SETLK, FLOCK, FALLOCATE, LSEEK, COPY_FILE_RANGE };
 static struct current {
     uint64_t serial, waiter, thread, uid, gid, flags, mapped, owner;
     uint64_t kind, fh, offset, length, pid, waits, source_fh, source_offset;
-    uint64_t locks, revalidates_pages, hides_callers, armed, top;
+    uint64_t locks, revalidates_pages, hides_callers, armed, top, without_acls;
 } *current;
 
 static void (*interrupted)(int64_t serial, int64_t waiter);
@@ -39,6 +41,15 @@ static void on_interrupt(fuse_req_t req, void *serial)
     interrupted((uintptr_t)serial, waiter_of(req, (uintptr_t)serial));
 }
 
+static int64_t noted_ms;
+
+static int64_t now_ms(void)
+{
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return now.tv_sec * 1000LL + now.tv_nsec / 1000000;
+}
+
 static void note(fuse_req_t req)
 {
     struct fuse_ctx *caller = (struct fuse_ctx *)fuse_req_ctx(req);
@@ -49,6 +60,8 @@ static void note(fuse_req_t req)
     current->thread = caller->pid;
     current->uid = caller->uid;
     current->gid = caller->gid;
+    current->without_acls = 0;
+    noted_ms = now_ms();
     fuse_req_interrupt_func(req, on_interrupt, (void *)(uintptr_t)current->serial);
 }
 
@@ -76,7 +89,6 @@ static void note(fuse_req_t req)
     X(opendir, (info fi), (fi), ) \
     X(readdirplus, (size_t size, off_t offset, info fi), (size, offset, fi), ) \
     X(fsyncdir, (int datasync, info fi), (datasync, fi), ) \
-    X(getxattr, (const char *name, size_t size), (name, size), ) \
     X(listxattr, (size_t size), (size), ) \
     X(removexattr, (const char *name), (name), )
 
@@ -88,6 +100,21 @@ static void note(fuse_req_t req)
         pyfuse3.name(req, OBJECT(ino), LIST arguments); \
     }
 KNOWN(DEFINE)
+
+/* The kernel drops an object's ACLs at each LOOKUP and GETATTR, and often asks for them right afterwards. */
+#define ACL_PREFIX "system.posix_acl_"
+#define RIGHT_AFTER_MS 5
+
+static void on_getxattr(fuse_req_t req, fuse_ino_t ino, const char *name, size_t size)
+{
+    int is_acl = !strcmp(name, ACL_PREFIX "access") || !strcmp(name, ACL_PREFIX "default");
+    if (is_acl && OBJECT(ino) == current->without_acls && now_ms() - noted_ms < RIGHT_AFTER_MS) {
+        fuse_reply_err(req, ENODATA);
+        return;
+    }
+    note(req);
+    pyfuse3.getxattr(req, OBJECT(ino), name, size);
+}
 
 /* Only the long form of SETXATTR (protocol 7.33) says whether setting an ACL clears the set-gid bit.  libfuse does not
  * pass that on, so the form is requested without its knowledge, and it takes the two extra words for the name. */
@@ -101,7 +128,7 @@ static void on_setxattr(fuse_req_t req, fuse_ino_t ino, const char *name, const 
         memcpy(extra, name, sizeof extra);
         name += sizeof extra;
         value = name + strlen(name) + 1;
-        if (!(extra[0] & CLEARS_SET_GID) && !strcmp(name, "system.posix_acl_access"))
+        if (!(extra[0] & CLEARS_SET_GID) && !strcmp(name, ACL_PREFIX "access"))
             flags |= KEEPS_SET_GID;
     }
     note(req);
@@ -230,7 +257,8 @@ static struct fuse_session *new_versioned_session(struct fuse_args *args, const 
         pyfuse3 = ours;
 #define SET(name, ...) ours.name = on_##name;
         KNOWN(SET)
-        SET(init) SET(readlink) SET(symlink) SET(setxattr) SET(fallocate) SET(lseek) SET(copy_file_range)
+        SET(init) SET(readlink) SET(symlink) SET(getxattr) SET(setxattr)
+        SET(fallocate) SET(lseek) SET(copy_file_range)
         if (current->locks) {
             SET(getlk) SET(setlk) SET(flock)
         }
