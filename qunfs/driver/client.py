@@ -21,7 +21,7 @@ from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
-from qunfs.protocol.model.errors import Moved
+from qunfs.protocol.model.errors import Moved, NoRoom
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.messages import Chore, Reply, StatusQuery, StatusReply
 from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Credentials, Registry
@@ -35,6 +35,7 @@ _NEAR_S: Final = 0.001
 """Query time above which busy-polling is turned off, since no reply would arrive during it."""
 _FASTEST_KEPT_S: Final = 600.0
 """How long the fastest query time is remembered.  It outlasts most load bursts, but a client may change networks."""
+_WARN_EVERY_S: Final = 60.0
 
 
 class QuClient(ClientNetworkDriver[Client]):
@@ -58,6 +59,7 @@ class QuClient(ClientNetworkDriver[Client]):
         self.on_waited: Callable[[str, float], None] | None = None
         """Called with the kind and duration of each operation sent to the replicas.  It costs less than an observer."""
         self._fastest_s, self._fastest_until = 0.0, 0.0
+        self._next_warning = 0.0
         self._greeted = [OLDEST] * cluster.n
         """The protocol version that each server announced when it last connected.  Our cluster.toml may be newer."""
         self._use_limits()
@@ -127,9 +129,15 @@ class QuClient(ClientNetworkDriver[Client]):
         A cancelled update may or may not take effect.
         """
         self._client.wall_ns = WALL.now()
-        if self.observers or self.on_waited:
-            return cast(bytes, await self._observed("update", [call]))
-        answer: bytes = await self._finish(self._client.submit_update(call, time.monotonic()))
+        try:
+            if self.observers or self.on_waited:
+                return cast(bytes, await self._observed("update", [call]))
+            answer: bytes = await self._finish(self._client.submit_update(call, time.monotonic()))
+        except NoRoom as error:
+            if self.volume and time.monotonic() >= self._next_warning:  # Programs see ENOSPC, while df shows space.
+                self._next_warning = time.monotonic() + _WARN_EVERY_S
+                log.warning("%s", error)
+            raise
         return answer
 
     def use_view(self, view: View) -> None:

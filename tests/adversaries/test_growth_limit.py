@@ -1,12 +1,13 @@
 """The limit on the metadata that a confined client adds (docs/internals/sharing.md, "Growth")."""
 
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
 
 from qunfs.delegation.holder import Mode
 from qunfs.net.tls import Peer
-from qunfs.objects.ids import ROOT
+from qunfs.objects.ids import ROOT, new_private_id
 from qunfs.objects.lock_names import mailbox_of
 from qunfs.protocol.model.messages import LivesReply, Status
 from qunfs.protocol.replica.growth_limit import ALLOWANCE_MIN, daily_allowance
@@ -123,6 +124,17 @@ def test_large_rows_are_refunded_by_half(site):
     for size in (LARGE, 0, 0):
         store(site, size)
     assert LARGE // 2 - 1024 <= level(site) <= LARGE // 2
+
+
+def test_temporary_files_cost_little_but_not_nothing():
+    stage = stage_with_volume()
+    confined, levels = Actor(stage, 3), []
+    for number in range(3):
+        obj, nonce = new_private_id(3, calls.DIR % 6, 6, False, number << 32)
+        assert confined.do(replace(calls.create(calls.DIR, b"journal", obj), nonce=nonce)).ok
+        levels.append(stage.replicas[calls.DIR % 6].growth.report()[0][1])
+        assert confined.do(calls.remove(calls.DIR, b"journal", obj)).ok
+    assert 21 < levels[2] - levels[1] < 64, "more than a tombstone"
 
 
 def test_a_replica_refunds_nothing_for_rows_that_it_has_only_fetched():

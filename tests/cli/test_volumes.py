@@ -232,6 +232,7 @@ def test_the_growth_limit_stops_one_client_until_it_removes_files_or_gets_more(s
     with site.mounted(name, *options) as own:
         assert not all(can_grow(own, 3500 if options else 60_000) for _ in range(2000))  # Only small updates queue.
         assert can_grow(site.whole)
+        assert "daily allowance" in site.logs(name)
         assert f"client {name} has used" in refusal("status", site.c, "--check")
         processes.stop(cluster.load(site.c), [0])
         done("up", site.c)

@@ -46,9 +46,10 @@ def cost_of(own: Sequence[ReplicaHistory], views: Mapping[int, Overlay]) -> tupl
             key, old, new = changes[at] or b"", changes[at + 1], changes[at + 2]
             freed += 0 if old is None else _ROW_BYTES + len(key) + len(old)
             added += 0 if new is None else _ROW_BYTES + len(key) + len(new)
-        if FINAL_KEY in view.writes:  # The rest of the object stays until it becomes a tombstone.
+        if FINAL_KEY in view.writes:  # The rest stays for an hour or so, and therefore keeps an eighth of its charge.
             removed += _OBJECT_BYTES + sum([_ROW_BYTES + len(key) + len(row) for key, row in view.scan()])
-    return added - freed + max(0, freed - _REFUNDED_BYTES) // 2, added - freed - removed
+    refund = freed - max(0, freed - _REFUNDED_BYTES) // 2 + min(removed, _REFUNDED_BYTES) * 7 // 8
+    return added - refund, added - freed - removed
 
 
 class _Account:

@@ -108,6 +108,16 @@ def reserved_rows_are_free() -> None:
     wrap(growth_limit.cost_of, lambda real, own, views: real(own, {obj: visible(views[obj]) for obj in views}))
 
 
+@mutant("removed objects are refunded", WHERE, f"{TESTS}::test_temporary_files_cost_little_but_not_nothing")
+def removed_objects_keep_their_charge() -> None:
+    """Temporary files cost almost as much as lasting ones."""
+
+    def unmarked(views):
+        return {obj: Altered(view, writes={}) for obj, view in views.items()}
+
+    wrap(growth_limit.cost_of, lambda real, own, views: real(own, unmarked(views)))
+
+
 @mutant("first records count", WHERE, f"{TESTS}::test_an_id_counts_even_if_it_stays_empty")
 def empty_ids_are_free() -> None:
     """The history of a new object costs nothing."""
