@@ -73,7 +73,7 @@ class Site:
         bits = random.Random(1).getrandbits
         self.other, self.core = MetadataService(ReplicatedQu(replicas, 1), 6, bits), Distant(replicas, 2)
         self.mount = operations.QunfsOperations(MetadataService(self.core, 6, bits), store)
-        self.user, self.call = SimpleNamespace(uid=1000, gid=1000, pid=1 << 30), STAT
+        self.user, self.call = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=1 << 30), STAT
 
     async def file(self, directory, name):
         return (await self.other.create(OWNER, directory, name, createmode3.GUARDED, sattr3(mode=0o644))).obj
@@ -238,7 +238,7 @@ async def test_names_at_hand_give_no_permission(site, autojump_clock, whose):
     if whose == "another user's":
         directory = (await site.other.mkdir(OWNER, ROOT, b"private", sattr3(mode=0o700))).obj
         await site.list(directory, whole=False)
-        site.user = SimpleNamespace(uid=1001, gid=1001, pid=1 << 30)
+        site.user = SimpleNamespace(uid=1001, gid=1001, umask=0, pid=1 << 30)
     else:
         directory = await site.listed_ahead()
         await site.other.setattr(OWNER, directory, sattr3(mode=0o300))

@@ -17,7 +17,7 @@ from tests.delegation.calls import DIR, SERVERS, stat
 from tests.delegation.stage import Actor, Stage
 from tests.fuse.samples import FIELDS
 
-USER = SimpleNamespace(uid=1000, gid=1000, pid=0)
+USER = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=0)
 
 
 class StagedClient:

@@ -28,7 +28,7 @@ from tests.fuse.samples import FIELDS
 
 WHO, THREAD = Credentials(0, 0), 1 << 30
 GUARDED = createmode3.GUARDED
-CONTEXT = SimpleNamespace(uid=0, gid=0, pid=THREAD)
+CONTEXT = SimpleNamespace(uid=0, gid=0, umask=0, pid=THREAD)
 
 
 @pytest.fixture
@@ -195,7 +195,7 @@ async def test_a_filled_file_does_not_outlive_its_removal_as_an_older_empty_vers
 @pytest.mark.parametrize("threads", [(THREAD + 1, THREAD + 2), (0, 0)], ids=["seen", "hidden"])
 async def test_truncations_spare_a_file_renamed_since_their_lookups(autojump_clock, service, store, opening, threads):
     mount = QunfsOperations(service, store)
-    callers = [SimpleNamespace(uid=0, gid=0, pid=thread) for thread in threads]
+    callers = [SimpleNamespace(uid=0, gid=0, umask=0, pid=thread) for thread in threads]
     created, entry = await mount.create(ROOT, b"f", 0o100644, os.O_RDWR, CONTEXT)
     await mount.write(created.fh, 0, b"text")
     await mount.flush(created.fh)
@@ -209,7 +209,7 @@ async def test_truncations_spare_a_file_renamed_since_their_lookups(autojump_clo
     await service.rename(WHO, ROOT, b"f", ROOT, b"backup")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(
-            fails_with, errno.ESTALE, mount.lookup(ROOT, b"backup", SimpleNamespace(uid=0, gid=0, pid=0))
+            fails_with, errno.ESTALE, mount.lookup(ROOT, b"backup", SimpleNamespace(uid=0, gid=0, umask=0, pid=0))
         )
         await trio.sleep(NAME_CACHE_TIMEOUT_S)
         await walk(mount, b"backup")

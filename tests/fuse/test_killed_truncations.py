@@ -30,7 +30,7 @@ from tests.fuse.samples import FIELDS
 
 OLD = b"0123456789"
 PATIENCE_S = 60.0
-USER = SimpleNamespace(uid=0, gid=0, pid=1)
+USER = SimpleNamespace(uid=0, gid=0, umask=0, pid=1)
 
 
 def by_path(path, size: int) -> tuple[Callable[[], object], list[int]]:

@@ -60,7 +60,7 @@ class Large(Site):
         core, bits = new_core(), random.Random(1).getrandbits
         self.other, self.core = MetadataService(core, 6, bits), Counting(core.other_client())
         self.mount = operations.QunfsOperations(MetadataService(self.core, 6, bits), store)
-        self.user, self.call = SimpleNamespace(uid=1000, gid=1000, pid=1 << 30), STAT
+        self.user, self.call = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=1 << 30), STAT
 
     async def fill(self, count=NAMES):
         made = await self.other.mkdir(SUPERUSER, ROOT, b"d", sattr3(mode=0o755, uid=1000, gid=1000))

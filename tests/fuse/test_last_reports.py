@@ -12,7 +12,7 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.content_store import ContentStore
 from tests.fuse.namespace import new_core
 
-USER = SimpleNamespace(uid=0, gid=0, pid=1)
+USER = SimpleNamespace(uid=0, gid=0, umask=0, pid=1)
 
 
 async def test_a_report_that_is_refused_does_not_keep_the_others_back(tmp_path, caplog):

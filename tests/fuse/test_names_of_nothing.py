@@ -14,7 +14,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.vfs.content_store import ContentStore
 from tests.fuse.namespace import new_core
 
-USER = SimpleNamespace(uid=0, gid=0, pid=1)
+USER = SimpleNamespace(uid=0, gid=0, umask=0, pid=1)
 
 
 async def test_a_name_of_nothing_is_an_error_and_a_line_in_the_log(tmp_path, caplog):

@@ -34,7 +34,7 @@ from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 
 DEEP = b"a/b/c/d/f"
-STRANGER = SimpleNamespace(uid=2000, gid=2000, pid=(1 << 30) + 1)
+STRANGER = SimpleNamespace(uid=2000, gid=2000, umask=0, pid=(1 << 30) + 1)
 
 
 class Writer:
@@ -72,7 +72,7 @@ class Reader:
         self.core = Distant(replicas, 2)
         service = MetadataService(self.core, 6, random.Random(2).getrandbits)
         self.mount = operations.QunfsOperations(service, store, replication=replication, **options)
-        self.user = SimpleNamespace(uid=1000, gid=1000, pid=1 << 30)
+        self.user = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=1 << 30)
         self.path, self.flags = b"", os.O_RDONLY
 
     async def look_up(self, path, user=None, start=ROOT, count=None):
@@ -248,7 +248,7 @@ async def test_an_open_without_its_own_lookup_asks(pair):
     """That happens through /proc/self/fd, and when the kernel lets two threads share one LOOKUP."""
     reader, writer = pair
     obj = await warm(pair)
-    await reader.look_up(DEEP, SimpleNamespace(uid=1000, gid=1000, pid=reader.user.pid + 1))
+    await reader.look_up(DEEP, SimpleNamespace(uid=1000, gid=1000, umask=0, pid=reader.user.pid + 1))
     await writer.write(DEEP, b"new")
     assert await reader.contents(obj) == b"new"
 
@@ -314,7 +314,7 @@ async def test_a_name_that_this_mount_makes_during_the_open_is_not_denied(pair):
     reader, _ = pair
     await warm(pair)
     directory = await reader.look_up(b"a/b/new", count=2)
-    made = await reader.mount.mkdir(directory, b"new", 0o755, SimpleNamespace(uid=1000, gid=1000, pid=5 << 28))
+    made = await reader.mount.mkdir(directory, b"new", 0o755, SimpleNamespace(uid=1000, gid=1000, umask=0, pid=5 << 28))
     assert (await reader.mount.lookup(directory, b"new", reader.user)).st_ino == made.st_ino
 
 

@@ -16,7 +16,7 @@ from qunfs.vfs.content_store import ContentStore
 from tests.fuse.namespace import new_core
 
 TIMEOUT_S = 0.2
-USER = SimpleNamespace(uid=0, gid=0, pid=1)
+USER = SimpleNamespace(uid=0, gid=0, umask=0, pid=1)
 
 
 async def test_names_of_an_old_page_are_not_believed_because_of_new_attributes(

@@ -61,7 +61,7 @@ def test_every_request_goes_to_that_directory(two):
 
 async def test_dots_do_not_lead_out(tmp_path):
     """The kernel asks for them when a directory is opened by its handle."""
-    service, who, context = new_service(), Credentials(0, 0), SimpleNamespace(uid=0, gid=0, pid=0)
+    service, who, context = new_service(), Credentials(0, 0), SimpleNamespace(uid=0, gid=0, umask=0, pid=0)
     top = (await service.mkdir(who, ROOT, b"top")).obj
     below = (await service.mkdir(who, top, b"below")).obj
     with closing(ContentStore(tmp_path)) as store:
