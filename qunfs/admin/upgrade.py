@@ -119,7 +119,8 @@ def next_step(releases: RunningReleases, release: str, directory: str) -> str:
     if status.silent():
         return f"check {named('server', status.silent())}; on its machine: qunfs up {directory}"
     if behind:
-        return f"bring the newest cluster.toml to {named('server', behind)}, and run there: qunfs reload {directory}"
+        accept = f"qunfs accept {directory} FILE"
+        return f"bring the newest cluster.toml to {named('server', behind)}, and run there: {accept}"
     if status.cluster.protocol < releases.protocol:
         return "bring the newest cluster.toml to this machine"
     if ahead := releases.newer_servers():

@@ -72,7 +72,7 @@ def systemd(cluster: Cluster, client: str | None, prefix: str = DEFAULT_PREFIX) 
         if not servers:
             steps.append(f"gc and scrub start with it, or alone: systemctl enable --now {prefix}-upkeep")
     if not files:
-        raise LocalError(f"{cluster.directory}: no server's or client's keys are here; bring them with: qunfs bundle")
+        raise LocalError(f"{cluster.directory}: no server's or client's keys are here; see qunfs card or qunfs bundle")
     return Deployment(files, steps)
 
 
