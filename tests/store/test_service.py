@@ -23,7 +23,7 @@ def service_with(step: Any) -> tuple[Any, Any]:
     made = Service.__new__(Service)
     made.registers = Mock()
     made.__dict__.update(
-        _replica=SimpleNamespace(step=step, news=bytes),
+        _replica=SimpleNamespace(step=step, news=bytes, growth=SimpleNamespace(changed=set())),
         _lost=set(),
         _shunned={},
         _turns=Mock(),
