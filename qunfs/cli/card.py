@@ -7,12 +7,18 @@ from typing import Annotated
 import typer
 
 from qunfs.cli.init import parse_address
+from qunfs.cli.options import cluster_directory
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
 
 
 def card(
-    directory: Annotated[Path, typer.Argument(metavar="DIR", help="This machine's cluster directory; may be new.")],
+    directory: Annotated[
+        Path,
+        typer.Argument(
+            parser=Path, callback=cluster_directory, metavar="DIR", help="This machine's cluster directory; may be new."
+        ),
+    ],
     address: Annotated[str, typer.Argument(metavar="HOST:PORT", help="Where others will reach the server.")],
 ) -> None:
     """Create a server's keys, and print their public part.
