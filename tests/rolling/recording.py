@@ -49,6 +49,8 @@ def recording():
         return real(method, operation, views)
 
     def update(real, method, operation, client, time, views, *rest):
+        # Real replicas admit no such update, so their older release never meets the rows that it writes.
+        assert protocol_of(operation.version) <= protocol, "this test needs a later protocol"
         note_call(method, operation, client, views)
         return real(method, operation, client, time, views, *rest)
 
