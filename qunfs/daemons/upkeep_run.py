@@ -193,8 +193,7 @@ async def _collect(survey: ReferenceScan, shortage: Shortage, last: JobRecord) -
     client = next(one.name for one in survey.core.cluster.clients if one.index == survey.core.index)
     await post_collected(survey.core.cluster, client, done)
     # Look for nameless objects only once per gc period: a shortage of space makes gc run far more often.
-    # A record that some client has overwritten shows no run, and must not put this off.
-    if not last.has_run or time.time() // times.gc_every_s != last.since // times.gc_every_s:
+    if time.time() // times.gc_every_s != last.since // times.gc_every_s:
         await end_nameless(survey.core, survey.core.index, survey.absent)
     freed, waiting = sum(one.deleted_bytes for one in done.servers), sum(one.waiting_bytes for one in done.servers)
     log.info("gc: %s; %s deleted, %s await the grace period", counted(done.files, "file"), size(freed), size(waiting))
