@@ -18,6 +18,7 @@ import trio
 from qunfs.fuse_client.binding.session import device_descriptors
 from qunfs.fuse_client.mount import MountOptions, serve
 from qunfs.nfs.service import MetadataService
+from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from tests.fuse.conftest import is_mounted, refused
 from tests.fuse.namespace import new_core
@@ -226,7 +227,7 @@ def test_what_the_library_says_is_in_the_error(tmp_path, monkeypatch):
     monkeypatch.setattr(pyfuse3, "init", init)
     (tmp_path / "m").mkdir()
     with pytest.raises(LocalError, match="fuse: no luck today"):
-        trio.run(serve, Mock(), tmp_path / "m", tmp_path / "c")
+        trio.run(serve, Mock(root=ROOT), tmp_path / "m", tmp_path / "c")
 
 
 def test_options(monkeypatch):
