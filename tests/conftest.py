@@ -16,8 +16,8 @@ import pytest
 import trio
 from hypothesis import HealthCheck, settings
 
+from tests.support.tiers import COLLECTED, CURRENT, FULL, LONG, MARKS, QUICK, Tier, tier_of
 from tests.support.waiting_clock import WaitingClock
-from tests.tiers import FULL, LONG, QUICK, Tier, tier_of
 
 COMPILED = bool(os.environ.get("QUNFS_TEST_COMPILED"))
 
@@ -88,10 +88,6 @@ LONGEST: Final = (
 """Prefixes of the slowest test groups, in starting order.  The other groups are short and fill gaps at the end."""
 
 
-COLLECTED: Final = pytest.StashKey[list[str]]()
-"""Stash key for the node ids of all collected tests, before any are deselected by tier."""
-
-
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--quick", dest="tier", action="store_const", const=int(QUICK), help="run the first tier")
     parser.addoption("--full", dest="tier", action="store_const", const=int(FULL), help="run what CI runs")
@@ -101,6 +97,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "pure: replaces or extends parts of modules that may be compiled")
+    for name in MARKS:
+        config.addinivalue_line("markers", f"{name}(cases=None): first runs in the {name} tier")
     if worker := os.environ.get("PYTEST_XDIST_WORKER"):
         os.environ["QUNFS_PORTS"] = ports_of(int(worker[2:]), int(os.environ["PYTEST_XDIST_WORKER_COUNT"]))
     settings.register_profile("qunfs", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True)
@@ -171,12 +169,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
     Under xdist, also put the slowest groups first, so that no worker is still running one when the others are done.
     """
-    config.stash[COLLECTED] = [item.nodeid for item in items]
+    config.stash[COLLECTED] = list(items)
     yield
     tier = chosen_tier(config)
 
     def runs(item: pytest.Item) -> bool:
-        return tier_of(item.nodeid) <= tier and not (COMPILED and item.get_closest_marker("pure"))
+        return tier_of(item) <= tier and not (COMPILED and item.get_closest_marker("pure"))
 
     config.hook.pytest_deselected(items=[item for item in items if not runs(item)])
     items[:] = filter(runs, items)
@@ -195,6 +193,11 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    os.environ[CURRENT] = tier_of(item).name
+
+
 @pytest.fixture(autouse=True)
 def _controlled_time(request: pytest.FixtureRequest) -> None:
     """Make time and task order deterministic in tests with a simulated clock and in the quick ``IN_PROCESS`` tests.
@@ -203,7 +206,7 @@ def _controlled_time(request: pytest.FixtureRequest) -> None:
     """
     nodeid = request.node.nodeid
     simulated = next((name for name in ("autojump_clock", "mock_clock") if name in request.fixturenames), None)
-    is_in_process = nodeid.startswith(IN_PROCESS) and tier_of(nodeid) == QUICK
+    is_in_process = nodeid.startswith(IN_PROCESS) and tier_of(request.node) == QUICK
     if not (simulated or (is_in_process and inspect.iscoroutinefunction(request.function))):
         return
     from qunfs.vfs.inodes import Inodes

@@ -43,6 +43,7 @@ def test_no_figure_is_written_by_hand(page):
     assert re.findall(r"\d ?(?:%|/s|(?:[mµ]?s|[KMG]i?B|bytes|times|x)\b)", prose) == []
 
 
+@pytest.mark.full
 def test_the_worst_attack_counts_and_figures_without_results_go(tmp_path):
     def beside(variant, attackers, share):
         same = {"variant": variant, "attackers": attackers, "goodput_share": share, "ops_per_s": 100 * share}
@@ -73,6 +74,7 @@ def test_an_attack_counts_by_its_median_and_the_worst_round_is_named(tmp_path):
     assert "The worst single round left 0.25, with `newer-barriers`." in page
 
 
+@pytest.mark.full
 def test_figures_are_written_without_further_rivals_and_a_changed_one_is_noticed(tmp_path):
     def one(variant, seconds, **more):
         size = {"durability": "sync", "repeat": 5, "entries": 10, "files": 1, "transactions": 10}
@@ -155,6 +157,7 @@ def test_reading_is_shown_against_both_peers_with_the_stale_opens_that_were_coun
     assert "| GlusterFS, three copies | 1.0 | 5.0 | 52 of 60 |\n" in page
 
 
+@pytest.mark.long
 @needs_fuse
 @pytest.mark.skipif(
     os.geteuid() != 0 or not all(map(shutil.which, ("glusterd", "mfsmaster", "mfschunkserver", "mfsmount"))),

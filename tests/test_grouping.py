@@ -28,6 +28,7 @@ def test_a_group_is_a_file_a_place_or_a_test(nodeid: str, group: str) -> None:
     assert group_of(nodeid) == group
 
 
+@pytest.mark.full
 def test_a_group_stays_in_one_process() -> None:
     options = ["-v", "-n", "2", "--dist", "loadgroup", "--no-loadscope-reorder", "-p", "no:cacheprovider"]
     command = [sys.executable, "-m", "pytest", *options, *FILES]

@@ -36,6 +36,7 @@ def test_processes_run_compiled_code_unless_told_not_to() -> None:
     assert _run(where, QUNFS_PURE="1").strip().endswith("qunfs/protocol/model/parsing.py")
 
 
+@pytest.mark.full
 @needs_build
 @pytest.mark.parametrize(
     "options", ["--seed 1", "--seed 13", "--seed 5 -b 2", "--seed 8 --malevolent 1", "--seed 9 --mode liveness"]
@@ -45,6 +46,7 @@ def test_a_seed_has_the_same_trace_with_and_without(options: str) -> None:
     assert _run(command) == _run(command, QUNFS_PURE="1")
 
 
+@pytest.mark.long
 @needs_build
 @pytest.mark.parametrize("seed", ["1", "2"])
 def test_methods_make_the_same_of_any_argument_with_and_without(seed: str) -> None:
@@ -52,6 +54,7 @@ def test_methods_make_the_same_of_any_argument_with_and_without(seed: str) -> No
     assert _run(command) == _run(command, QUNFS_PURE="1")
 
 
+@pytest.mark.long
 @needs_build
 def test_compiled_code_passes_the_tests(tmp_path: Path) -> None:
     """Less those of the log and the database under a store, which replace parts of them."""
@@ -96,6 +99,7 @@ def test_changed_sources_are_not_taken_for_compiled_ones(tmp_path: Path, monkeyp
         assert native.digest() != before
 
 
+@pytest.mark.full
 def test_no_compiled_function_catches_two_kinds_of_errors_under_one_name() -> None:
     """mypyc gives the name the type of the first, and raises TypeError in place of handling the others."""
     clashes = []

@@ -66,6 +66,7 @@ def is_said(message):
     return any(all(part in strings(source) for part in message.split("…")) for source in likely)
 
 
+@pytest.mark.full
 def test_the_program_has_each_message_of_the_troubleshooting_page():
     first_cells = re.findall(r"^\| (.*?) \|", (REFERENCE / "troubleshooting.md").read_text(), re.MULTILINE)
     messages = re.findall(r"`(.+?)`", " ".join(first_cells))

@@ -2,15 +2,12 @@
 
 import subprocess
 import sys
-from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from tests import tiers
-from tests.conftest import COLLECTED
-from tests.tiers import FULL, LONG, QUICK, TIERS, entry_of, tier_of
-
-ROOT = Path(__file__).parents[1]
+from qunfs.native import ROOT
+from tests.support.tiers import COLLECTED, FULL, LONG, MARKS, QUICK, case_of, tier_of
 
 
 @pytest.fixture
@@ -21,33 +18,44 @@ def collected(pytestconfig):
     return pytestconfig.stash[COLLECTED]
 
 
-def test_the_longest_entry_that_fits_counts(monkeypatch):
-    entries = {"a": LONG, "a/b/test_c.py": FULL, "a/b/test_c.py::test_d": LONG, "a/b/test_c.py::test_d[e/f]": QUICK}
-    monkeypatch.setattr(tiers, "TIERS", entries)
-    assert tier_of("tests/a/b/test_z.py::test_d") == LONG
-    assert tier_of("tests/a/b/test_c.py::test_dd[e/f]") == FULL
-    assert tier_of("tests/a/b/test_c.py::test_d[e]") == LONG
-    assert tier_of("tests/a/b/test_c.py::test_d[e/f]") == QUICK
-    assert tier_of("tests/ab/test_c.py::test_d") == QUICK
+def test_the_closest_mark_that_fits_counts():
+    def tier(name, *closest_first):
+        return tier_of(SimpleNamespace(name=name, iter_markers=lambda: closest_first))
+
+    full, long, one_case = pytest.mark.full, pytest.mark.long, pytest.mark.quick(cases=["e/f"])
+    assert tier("test_d", long) == LONG
+    assert tier("test_d[e/f]", full, long) == FULL
+    assert tier("test_d[e]", one_case, long, full) == LONG
+    assert tier("test_d[e/f]", long, one_case, full) == QUICK
+    assert tier("test_d", pytest.mark.pure) == QUICK
 
 
-def test_every_entry_decides_about_a_test(collected):
-    """Else a test was renamed, and has changed its tier unnoticed."""
-    assert TIERS.keys() - set(map(entry_of, collected)) == set()
+def test_every_case_that_a_mark_names_exists(collected):
+    """Otherwise a case was renamed, and has changed its tier unnoticed."""
+    named = {
+        (item.path, item.originalname, case)
+        for item in collected
+        for mark in item.iter_markers()
+        if mark.name in MARKS
+        for case in mark.kwargs.get("cases", ())
+    }
+    assert named
+    assert named - {(item.path, item.originalname, case_of(item)) for item in collected} == set()
 
 
 def test_the_quick_tier_touches_every_folder(collected):
-    def folder(nodeid):
-        return Path(nodeid.partition("::")[0]).parent
+    assert {item.path.parent for item in collected if tier_of(item) == QUICK} == {
+        item.path.parent for item in collected
+    }
 
-    assert {folder(nodeid) for nodeid in collected if tier_of(nodeid) == QUICK} == set(map(folder, collected))
 
-
+@pytest.mark.full
 def test_a_file_that_is_named_runs_whole_unless_a_tier_is_given():
     def listed(*options):
         command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "tests/test_native.py", *options]
         said = subprocess.check_output(command, cwd=ROOT, text=True)
-        return {tier_of(line) for line in said.splitlines() if "::" in line}
+        return {line for line in said.splitlines() if "::" in line}
 
-    assert listed() == {QUICK, FULL, LONG}
-    assert listed("--full") == {QUICK, FULL}
+    whole, full = listed(), listed("--full")
+    assert set() < listed("--quick") < full < whole
+    assert whole - full == listed("-m", "long")

@@ -15,6 +15,9 @@ from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import eventually
 
+pytestmark = pytest.mark.full
+
+
 ASYNC = ["--durability", "async"]
 REFUSAL = "server 1 cannot start empty now: server 0 is down, starting or rebuilding"
 

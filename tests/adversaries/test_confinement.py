@@ -6,6 +6,7 @@ from functools import partial
 from unittest.mock import Mock
 
 import msgpack
+import pytest
 
 from qunfs import cluster
 from qunfs.block_server.request_handler import RequestHandler, shown_head
@@ -57,6 +58,8 @@ from tests.api import shelf
 from tests.registers.liars import Keys
 from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.support.programs import PATIENCE_S
+
+pytestmark = pytest.mark.full
 
 
 class Rule(Enum):

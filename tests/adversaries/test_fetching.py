@@ -8,6 +8,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+import pytest
+
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.history import (
     ZERO,
@@ -176,6 +178,7 @@ def test_nobody_is_put_off_because_what_it_repairs_has_lost_meanwhile() -> None:
     assert world.statuses == {Status.ACCEPTED: 1}
 
 
+@pytest.mark.full
 def test_what_is_left_of_an_object_that_was_fetched_anew_does_not_pile_up() -> None:
     """A server's disk grows without end, since it fetches large objects faster than it clears away what they replace.
 

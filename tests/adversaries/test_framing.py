@@ -5,6 +5,7 @@ import pytest
 from tests.adversaries.framing import STRATEGIES, allowed, play, plays
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("b", [1, 2])
 @pytest.mark.parametrize("name", STRATEGIES)
 def test_few_liars_wherever_they_are(name: str, b: int) -> None:

@@ -10,6 +10,8 @@ from tests.adversaries.search import search, shrunk
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.patching import replace
 
+pytestmark = pytest.mark.full
+
 
 def _copy_without_a_repairable_set():
     replace(classify._may_be_established, lambda quorums, holders, builders: quorums.exceeds_malevolent(holders))

@@ -16,6 +16,9 @@ from qunfs.objects import REGISTRY
 from qunfs.protocol.model.operation import Call, Credentials
 from tests.support.clusters import running
 
+pytestmark = pytest.mark.long
+
+
 PATIENCE_S = 200.0
 HOME = 6007  # of six replicas it prefers 1, 2, 3, 4, 5
 NOBODY = Credentials(65534, 65534)

@@ -25,6 +25,9 @@ from qunfs.protocol.model.packing import pack
 from qunfs.scan.lagging import settle
 from tests.api.shelf import append, contents, misbehave, put, shelf, toss, two_faced, whose
 
+pytestmark = pytest.mark.long
+
+
 SOURCE = Path(__file__).with_name("shelf.py").read_text()
 COINS = id_of("shelf", "coins")
 ALL_OF_COINS = pack(CallArgument("coins", pack([[], {}]), bytes(TOKEN_BYTES)))

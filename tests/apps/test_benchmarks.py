@@ -3,8 +3,13 @@
 import re
 from pathlib import Path
 
+import pytest
+
 from tests.apps.mounting import run
 from tests.support.programs import needs
+
+pytestmark = pytest.mark.long
+
 
 DBENCH_LOAD = Path("/usr/share/dbench/client.txt")
 

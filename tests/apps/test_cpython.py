@@ -9,6 +9,8 @@ from tests.apps.cpython import LONG, MODULES, Outcome, faults, interpreter, run
 PYTHON = interpreter()
 
 
+@pytest.mark.full(cases=["test_fileio"])
+@pytest.mark.long
 @pytest.mark.skipif(PYTHON is None, reason="needs CPython's test suite: run scripts/setup --for-tests")
 @pytest.mark.parametrize("module", MODULES)
 def test_module_ends_on_the_mount_as_on_a_plain_directory(module: str, m: Path, p: Path) -> None:

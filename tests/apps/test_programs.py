@@ -13,6 +13,9 @@ import pytest
 from tests.apps.mounting import run
 from tests.support.programs import needs
 
+pytestmark = pytest.mark.full
+
+
 PATIENCE_S = 300.0
 
 OLD_NS = 1_000_000_000_123_456_789
@@ -132,6 +135,7 @@ def test_a_second_rsync_transfers_nothing(m: Path, tree: Path) -> None:
     assert run("rsync", "-aH", "--delete", "--itemize-changes", f"{m}/copy/", f"{tree}/") == ""
 
 
+@pytest.mark.long
 @needs("git")
 def test_git(m: Path, tree: Path) -> None:
     repository = m / "repository"
@@ -153,6 +157,7 @@ def test_git(m: Path, tree: Path) -> None:
     assert (m / "clone/json/decoder.py").read_bytes() == (tree / "json/decoder.py").read_bytes()
 
 
+@pytest.mark.long
 @needs("git")
 def test_clone_of_a_local_repository(m: Path, tree: Path) -> None:
     run("git", "init", "-q", tree)
@@ -187,6 +192,8 @@ def test_make_builds_once(m: Path) -> None:
     assert "'program' is up to date" in run("make", "-C", m)
 
 
+@pytest.mark.full(cases=["delete"])
+@pytest.mark.long
 @pytest.mark.parametrize("mode", ["delete", "truncate", "persist", "wal"])
 def test_sqlite_with_several_writers(m: Path, mode: str) -> None:
     path, rows, writers = m / "base.db", 15, 3
@@ -210,6 +217,7 @@ def test_sqlite_mends_what_a_killed_writer_left(m: Path, mode: str, left: str) -
     assert sqlite(path, "pragma integrity_check", "select x from t") == ["ok", "kept"]
 
 
+@pytest.mark.quick
 @needs("postmark")
 def test_postmark(m: Path, tmp_path: Path) -> None:
     commands = tmp_path / "postmark"

@@ -25,6 +25,9 @@ from qunfs.host import mounts, processes
 from tests.support.clusters import running
 from tests.support.programs import needs_fuse
 
+pytestmark = pytest.mark.long
+
+
 FILES, TRANSACTIONS = 40, 100
 PATIENCE_S = 200.0
 LIAR = 1

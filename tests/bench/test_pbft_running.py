@@ -26,6 +26,9 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.server.disk_rows import DiskRows
 from tests.bench.pbft_group import fetch, increment
 
+pytestmark = pytest.mark.long
+
+
 SMALL = Tuning(checkpoint_every=8)
 """The log holds a whole test: a replica that a busy machine lets fall further behind would never catch up."""
 

@@ -68,6 +68,7 @@ def test_a_place_that_cannot_be_written_to_is_named(tmp_path: Path) -> None:
         pytest.fail("was set up")
 
 
+@pytest.mark.full
 @needs_fuse
 def test_unmounting_waits_a_while_for_whoever_looks_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with system.temporary_system(0, "async", tmp_path) as made:

@@ -29,6 +29,8 @@ from tests.blocks.samples import blocks_of
 from tests.support.cuts import deafen
 from tests.support.programs import qunfs
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(scope="module")
 def directory():
@@ -58,6 +60,7 @@ async def errno_of(operation):
         return error.errno
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("tcp", ["", "1"])
 @pytest.mark.usefixtures("patient_clients")
 async def test_one_client_reads_what_another_has_put(directory, monkeypatch, tcp):
@@ -121,6 +124,7 @@ async def test_collection_is_for_keepers(directory):
         assert await keeper.get_from(0, names[:2]) == [blocks[names[0]], None]
 
 
+@pytest.mark.long
 async def test_quota_reserve_and_removal_hold_at_once(directory):
     loaded, first = config_updates.add_client(directory, "carol"), blocks_of("first", 4)
     async with client_of(directory, "carol") as carol:

@@ -8,7 +8,7 @@ from tests.checker.worker import CHOICES
 from tests.simulation.oracles import Violation
 from tests.support.programs import needs_fuse
 
-pytestmark = needs_fuse
+pytestmark = [pytest.mark.long, needs_fuse]
 
 
 def test_programs_get_the_right_result_or_an_error(tmp_path):
@@ -25,6 +25,7 @@ def test_readers_see_what_the_only_writer_has_queued(tmp_path):
     assert seen["flushes for readers"] > 0, seen
 
 
+@pytest.mark.full
 def test_slowness_and_refused_writes_harm_nothing(tmp_path):
     kinds = ["slow-link", "refused-buffered", "refused-direct", "refused-mapped", "open-reader"]
     plan = Plan(seed=2, rounds=len(kinds), faults=kinds)

@@ -12,6 +12,9 @@ from qunfs.cluster import load
 from qunfs.cluster.cluster_creation import free_addresses
 from tests.support.programs import done, eventually, qunfs, said
 
+pytestmark = pytest.mark.full
+
+
 FILE = Path("admin/cluster.toml")
 
 

@@ -19,6 +19,9 @@ from qunfs.host import processes
 from tests.support.other_clock import AHEAD_S
 from tests.support.programs import needs_fuse, qunfs
 
+pytestmark = pytest.mark.long
+
+
 ROOT = Path(__file__).parents[2]
 PATIENCE_S = 60.0
 OTHER_CLOCK = "tests.support.other_clock"

@@ -17,6 +17,9 @@ from tests.support.clusters import ASYNC, running, status
 from tests.support.programs import done, eventually, qunfs, said
 from tests.watching.tools import fits
 
+pytestmark = pytest.mark.full
+
+
 FILES, KEPT = 300, 20
 BALLAST = 60_000
 """Bytes of each file's extended attribute."""

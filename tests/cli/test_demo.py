@@ -41,6 +41,7 @@ def test_without_the_device_it_says_so_first_and_has_the_same_faults(
     assert ("ran uncompiled" in err) != native.active()
 
 
+@pytest.mark.full
 @needs_fuse
 @needs("postmark")
 def test_it_mounts_where_it_can() -> None:
@@ -49,6 +50,7 @@ def test_it_mounts_where_it_can() -> None:
     assert RIGHT in out
 
 
+@pytest.mark.full
 @needs_fuse
 @needs("postmark", "setpriv")
 def test_it_goes_on_when_the_kernel_refuses_the_mount() -> None:

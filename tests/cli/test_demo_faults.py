@@ -11,6 +11,8 @@ from qunfs.cluster import Cluster
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
+pytestmark = pytest.mark.full
+
 
 def at(tenths: int, phase: Phase = Phase.TRANSACTIONS) -> Progress:
     return Progress(phase, tenths, 0.0, 0.0)

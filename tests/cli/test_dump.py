@@ -18,6 +18,9 @@ from qunfs.host import processes
 from tests.support.clusters import running
 from tests.support.programs import done, eventually, qunfs
 
+pytestmark = pytest.mark.full
+
+
 XATTRS = {"user.a": b"", "user.b": bytes(range(256)), "trusted.c": b"x" * 40_000}
 BOTH: Any = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
 NAMES = [b"plain", "ü\u2028".encode(), b"\xff\xfe", b'"\\\n\t', b"n" * 255, b"-rf", b"..."]

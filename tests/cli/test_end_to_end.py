@@ -16,6 +16,8 @@ from qunfs.host import mounts, processes
 from tests.support.clusters import running, status
 from tests.support.programs import PATIENCE_S, done, eventually, qunfs
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(scope="module")
 def six(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
@@ -37,6 +39,7 @@ def mounted(six: Cluster, tmp_path: Path) -> Iterator[Path]:
         done("umount", mountpoint, "-z")
 
 
+@pytest.mark.quick
 def test_a_mount_works_when_the_command_returns_and_is_gone_after_umount(six: Cluster, tmp_path: Path) -> None:
     done("mount", six.directory, tmp_path)
     assert mounts.filesystem_at(tmp_path) == "fuse.qunfs"
@@ -67,6 +70,7 @@ def test_a_busy_mount_is_refused_unless_lazily(six: Cluster, tmp_path: Path) -> 
         done("umount", tmp_path, "--lazy")
 
 
+@pytest.mark.long
 def test_a_killed_mount_can_be_cleared_and_made_again(six: Cluster, tmp_path: Path) -> None:
     done("mount", six.directory, tmp_path)
     (tmp_path / "kept").mkdir(exist_ok=True)
@@ -90,6 +94,7 @@ def test_sigterm_unmounts(six: Cluster, tmp_path: Path) -> None:
     assert mounts.filesystem_at(tmp_path) is None
 
 
+@pytest.mark.long
 def test_what_is_made_later_looks_no_older(mounted: Path) -> None:
     """Writes and creations go by one clock, or make(1) builds again what is up to date."""
     older = 0
@@ -101,6 +106,7 @@ def test_what_is_made_later_looks_no_older(mounted: Path) -> None:
     assert older == 0
 
 
+@pytest.mark.long
 def test_operations_wait_for_a_quorum_and_everyone_says_so(six: Cluster, mounted: Path) -> None:
     processes.kill(six, 1)
     (mounted / "with-five").mkdir()
@@ -130,6 +136,7 @@ def test_operations_wait_for_a_quorum_and_everyone_says_so(six: Cluster, mounted
     assert {"with-five", "with-four"} <= set(os.listdir(mounted))
 
 
+@pytest.mark.long
 def test_a_mount_whose_replicas_are_all_down_can_be_detached(six: Cluster, mounted: Path) -> None:
     """Looking at the mount point would wait for them: the commands must not."""
     for server in range(six.n):
@@ -211,6 +218,7 @@ def test_up_names_a_replica_that_cannot_start(tmp_path: Path) -> None:
     assert "key.pem" in line
 
 
+@pytest.mark.long
 def test_up_starts_those_replicas_whose_keys_are_here(tmp_path: Path) -> None:
     """As on one of three machines; the addresses of the others lead nowhere (RFC 5737)."""
     directory, address = tmp_path / "c", cluster.create(tmp_path / "ports", b=1).servers

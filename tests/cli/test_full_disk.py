@@ -21,6 +21,9 @@ from qunfs.host import mounts, processes
 from tests.support.programs import done
 from tests.watching.tools import here
 
+pytestmark = pytest.mark.long
+
+
 PATIENCE_S = 60.0
 
 

@@ -13,6 +13,8 @@ from qunfs.delegation.lease_lifecycle import UPDATES_BEFORE
 from tests.cli.one_replica import OneReplica, waits
 from tests.support.programs import PATIENCE_S, done, eventually
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def believing(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OneReplica]:

@@ -18,6 +18,9 @@ from qunfs.vfs.cheap_lock import may_give_up
 from tests.cli.one_replica import OneReplica, waits
 from tests.support.programs import PATIENCE_S, eventually
 
+pytestmark = pytest.mark.long
+
+
 WRITES_AND_WAITS = """
 import os, sys
 fd = os.open(sys.argv[1], os.O_CREAT | os.O_WRONLY)
@@ -148,6 +151,7 @@ def test_a_hidden_program_that_outlives_a_signal_gets_an_error_that_it_does_not_
         assert b"Input/output error" in program.communicate(timeout=PATIENCE_S)[1]
 
 
+@pytest.mark.quick
 async def test_a_signal_ends_only_its_own_hidden_request_and_not_at_once(autojump_clock, nursery) -> None:
     ended = {}
 

@@ -20,6 +20,9 @@ from qunfs.protocol.model.operation import Call, Credentials
 from qunfs.protocol.model.packing import pack
 from tests.support.clusters import running
 
+pytestmark = pytest.mark.long
+
+
 PATIENCE_S = 120.0
 
 

@@ -4,10 +4,13 @@ import json
 import re
 from dataclasses import replace
 
+import pytest
 import trio
 
 from tests.nfsd.locks.client import GRANTED, Client
 from tests.nfsd.locks.machine import Machine
+
+pytestmark = pytest.mark.long
 
 
 def test_a_lock_is_listed_and_broken(tmp_path):

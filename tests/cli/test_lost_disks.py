@@ -9,11 +9,16 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+import pytest
+
 from qunfs import cluster
 from qunfs.cluster import Cluster
 from qunfs.host import processes
 from tests.support.clusters import status
 from tests.support.programs import done, eventually, qunfs
+
+pytestmark = pytest.mark.full
+
 
 FILES = 40
 """Made before the first disk is lost, and left alone."""

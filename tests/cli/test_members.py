@@ -25,6 +25,8 @@ from tests.cli.bundles import bundle_of, unpacked
 from tests.support.clusters import running, status
 from tests.support.programs import done, eventually, qunfs
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def six(tmp_path: Path) -> Iterator[Cluster]:
@@ -89,6 +91,7 @@ async def increment(core: QuClient, counter: int, times: int = 1) -> None:
             await core.update(increment_of(counter))
 
 
+@pytest.mark.full
 async def test_only_who_is_concerned_loses_connections(six: Cluster) -> None:
     async with open_client(six, "client-1", REGISTRY) as stays, open_client(six, "client-2", REGISTRY) as goes:
         await increment(stays, 1 << 32)

@@ -16,6 +16,8 @@ from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import running
 from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, needs_fuse, qunfs
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:

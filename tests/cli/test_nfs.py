@@ -19,6 +19,9 @@ from tests.nfsd.on_tcp import Link
 from tests.nfsd.rfc1813 import FILE_SYNC, GUARDED
 from tests.support.programs import QUNFS, eventually
 
+pytestmark = pytest.mark.full
+
+
 ANY_PORT = ("--listen", "127.0.0.1:0")
 EVERYWHERE = "0.0.0.0"  # noqa: S104 - nothing listens there
 MIXED = [DEFAULT, "/home 192.0.2.0/24"]

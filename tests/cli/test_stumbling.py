@@ -11,6 +11,9 @@ import pytest
 from qunfs import cluster
 from qunfs.host import processes
 
+pytestmark = pytest.mark.long
+
+
 STUMBLES = """
     import sys
     from pathlib import Path

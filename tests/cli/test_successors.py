@@ -14,6 +14,9 @@ from qunfs.host import processes
 from tests.cli.bundles import bundle_of, unpacked
 from tests.support.programs import done, eventually, stopped
 
+pytestmark = pytest.mark.full
+
+
 UNANNOUNCED = """
 import sys
 from qunfs import cluster, processes

@@ -10,6 +10,8 @@ from qunfs.cli.server import replace
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import done
 
+pytestmark = pytest.mark.full
+
 
 def _stopped(directory: Path, b: int) -> str:
     """A cluster of this machine whose servers all have data."""

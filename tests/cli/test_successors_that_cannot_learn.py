@@ -11,6 +11,8 @@ from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import done
 
+pytestmark = pytest.mark.full
+
 
 def _has_run(directory: Path, t: int) -> str:
     done("init", directory, "-b", "0", "-t", str(t))

@@ -31,6 +31,9 @@ from tests.nfsd.on_tcp import Link
 from tests.support.programs import QUNFS, done, eventually, said, skip_without_fuse
 from tests.watching.tools import here
 
+pytestmark = pytest.mark.full
+
+
 MIB = 1 << 20
 local_only = pytest.mark.parametrize("site", ["local"], indirect=True)
 

@@ -17,6 +17,9 @@ from qunfs.cluster.file import text_of
 from qunfs.cluster.history import next_version
 from qunfs.protocol.model.errors import LocalError
 
+pytestmark = pytest.mark.full
+
+
 TEXT = Path(__file__).with_name("format-1.card").read_text()
 HOST = "127.0.0.1"
 
@@ -61,6 +64,7 @@ def test_damage_never_gives_another_card() -> None:
                 assert cards.parse_untrusted(text).text() == TEXT
 
 
+@pytest.mark.quick
 def test_bad_cards_are_refused_with_the_reason(tmp_path: Path) -> None:
     card = cards.create(tmp_path, HOST, 9000)
     for reason, text in {

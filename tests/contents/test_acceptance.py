@@ -26,6 +26,9 @@ from tests.fuse.conftest import refused
 from tests.nfsd.guest_tree import digests
 from tests.support.programs import eventually
 
+pytestmark = pytest.mark.full
+
+
 FILES, TRANSACTIONS, ROUNDS_OF_KILLS = (10_000, 2000, 8) if FULL else (100, 50, 1)
 GIT = ("git", "-c", "user.name=A", "-c", "user.email=a@example.org", "-c", "maintenance.auto=false")
 
@@ -104,6 +107,7 @@ async def forge(machines, texts):
             await forger.put({name_of(seal.seal(texts[0])): b"garbage"})
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not shutil.which("postmark"), reason="needs postmark: run scripts/setup --for-tests")
 @pytest.mark.parametrize(
     ("liar", "kind", "evidence"),
@@ -163,6 +167,7 @@ def start(machines, servers):
     require_running(machines.cluster, servers)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("turn", range(ROUNDS_OF_KILLS))
 @pytest.mark.parametrize(("options", "servers"), [("", [0, 2, 4]), ("async", [1, 3, 5])])
 def test_kills_lose_nothing_that_was_synced_or_closed(machines, desk, options, servers, turn):

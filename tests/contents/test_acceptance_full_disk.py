@@ -11,7 +11,7 @@ from tests.fuse.conftest import refused
 from tests.fuse.disks import disk
 from tests.support.programs import QUNFS, eventually
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a small disk")
+pytestmark = [pytest.mark.full, pytest.mark.skipif(os.geteuid() != 0, reason="only root can mount a small disk")]
 
 MIB = 1 << 20
 

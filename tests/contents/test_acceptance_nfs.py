@@ -14,6 +14,9 @@ from tests.nfsd.caller import Caller, ok
 from tests.nfsd.guest_site import Server
 from tests.nfsd.rfc1813 import FILE_SYNC
 
+pytestmark = pytest.mark.full
+
+
 PIECE = 300_000
 
 

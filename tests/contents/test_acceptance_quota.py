@@ -18,6 +18,9 @@ from tests.fuse.conftest import refused
 from tests.support.programs import QUNFS, eventually, skip_without_fuse
 from tests.upkeep.test_by_itself import record_of
 
+pytestmark = pytest.mark.long
+
+
 MIB = 1 << 20
 
 

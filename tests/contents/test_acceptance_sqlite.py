@@ -15,6 +15,9 @@ from tests.nfsd.guest_python import PYTHON, interpreter
 from tests.nfsd.locks.test_linux import DAEMONS, FILES, PROGRAMS, SERVER, server_machine
 from tests.support.programs import PATIENCE_S, QUNFS, eventually, needs_fuse
 
+pytestmark = pytest.mark.long
+
+
 SCRIPT = Path(sqlite_writer.__file__)
 ROWS = 5
 """In one order.  SQLite's waiters have no queue, so writers without an end would starve the slowest."""

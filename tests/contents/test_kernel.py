@@ -22,6 +22,9 @@ from tests.fuse.conftest import refused
 from tests.fuse.test_appending import write_in_place
 from tests.support.programs import QUNFS, stopped
 
+pytestmark = pytest.mark.full
+
+
 FOR_EVER = "attr_timeout=3600,entry_timeout=3600"
 ALL = 1 << 23
 
@@ -285,6 +288,7 @@ def test_readers_beside_a_writer_never_see_less_than_was_closed(paths, grows, re
         writing.result()
 
 
+@pytest.mark.long
 def test_a_lock_brings_a_smaller_size_while_other_locks_come_and_go(paths):
     here, there = paths
     here.touch()

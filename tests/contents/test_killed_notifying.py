@@ -16,6 +16,9 @@ from qunfs.host import mounts, processes
 from tests.contents.machines import PATIENCE_S, opened, running
 from tests.support.programs import stopped
 
+pytestmark = pytest.mark.full
+
+
 MNT_FORCE = 1
 
 

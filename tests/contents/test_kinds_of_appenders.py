@@ -14,6 +14,9 @@ import pytest
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from tests.contents.machines import PATIENCE_S, opened, running
 
+pytestmark = pytest.mark.long
+
+
 LENGTH = 72 << 20
 """A mount does not hold so much of one file."""
 APPEND = os.O_WRONLY | os.O_APPEND
@@ -83,6 +86,7 @@ def by_io_uring(path, _):
         os.close(ring)
 
 
+@pytest.mark.full(cases=["hidden-by_write", "seen-by_io_uring"])
 @pytest.mark.parametrize("append", [by_write, through_the_pages, with_o_direct, with_32_bits, by_io_uring])
 def test_a_long_append_has_written_what_it_reports(tops, tmp_path, append):
     here, there = (top / append.__name__ for top in tops)

@@ -12,6 +12,9 @@ import pytest
 from tests.contents.machines import FULL, PATIENCE_S, opened, running
 from tests.contents.test_kernel import by_sendfile
 
+pytestmark = pytest.mark.full
+
+
 APPEND = os.O_WRONLY | os.O_APPEND
 
 
@@ -51,6 +54,7 @@ def test_appends_arrive_whole_and_in_each_writers_order(paths, access, lengths):
         assert is_right
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("writers", [1, 2])
 def test_followers_read_what_the_log_has_in_the_end(paths, writers):
     written = [lines_of(writer, [332] * (3000 if FULL else 150)) for writer in range(writers)]
@@ -88,6 +92,7 @@ def test_a_writev_of_many_buffers_stays_whole_beside_closes_and_another_mount(pa
     assert sorted(paths[0].read_bytes().splitlines(True)) == sorted(lines * 10)
 
 
+@pytest.mark.long
 def test_an_append_that_memory_cannot_hold_gives_a_short_count(paths):
     with opened(paths[0], APPEND) as fd:
         count = os.write(fd, bytes(40 << 20))

@@ -7,6 +7,9 @@ import pytest
 from tests.contents.machines import running
 from tests.fuse.test_held import TEXT, check_held
 
+pytestmark = pytest.mark.long
+
+
 FOR_EVER = "attr_timeout=3600,entry_timeout=3600"
 
 

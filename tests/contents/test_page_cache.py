@@ -16,6 +16,9 @@ from tests.contents.machines import opened, running
 from tests.fuse.conftest import refused
 from tests.support.programs import eventually
 
+pytestmark = pytest.mark.full
+
+
 PAGE, PAGES = mmap.PAGESIZE, 64
 OLD = b"o" * (PAGES * PAGE - 100)
 LIBC = ctypes.CDLL(None, use_errno=True)

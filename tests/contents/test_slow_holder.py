@@ -13,6 +13,8 @@ from tests.contents.machines import PATIENCE_S, opened, run, running
 from tests.fuse.holders import fsync
 from tests.support.programs import QUNFS, eventually, stopped
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def machines():
@@ -68,6 +70,7 @@ def test_it_sends_its_queue_after_it_is_unmounted(machines, folders):
     assert (folders[1] / "new").read_text() == "new"
 
 
+@pytest.mark.full
 def test_both_mounts_report_it_when_a_stopped_holder_is_overtaken(machines, folders):
     with stopped(*mounts.daemons_of(folders[0].parent)):
         assert os.listdir(folders[1]) == ["first"]

@@ -22,6 +22,8 @@ from tests.fuse.holders import ASKING, fsync, running_site
 from tests.nfsd.guest_site import Server
 from tests.support.programs import eventually, stopped
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def site():
@@ -101,6 +103,7 @@ def test_random_work_is_like_an_array_of_bytes_here_and_elsewhere(holder, other,
     assert queued
 
 
+@pytest.mark.full
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can be two users")
 @pytest.mark.parametrize(("locker", "is_queued"), [(0, False), (1000, True)])
 def test_a_lock_ends_write_back_only_for_its_own_user(holder, here, locker, is_queued):

@@ -19,6 +19,9 @@ import qunfs
 from tests.deploy.site import Site, commands_under
 from tests.support.programs import eventually, needs
 
+pytestmark = pytest.mark.long
+
+
 KUBERNETES = "1.34"
 PROGRAMS = sorted({"/usr", "/etc", "/dev", "/proc", sys.prefix, sys.base_prefix, str(Path(qunfs.__file__).parents[1])})
 OPEN_TO_ALL = all(Path(module.__file__).stat().st_mode & stat.S_IROTH for module in (qunfs, yaml))

@@ -14,7 +14,7 @@ from tests.deploy.site import GUIDES
 from tests.rolling import releases
 from tests.support.programs import eventually, needs
 
-pytestmark = needs("git", "curl", "setfacl")
+pytestmark = [pytest.mark.long, needs("git", "curl", "setfacl")]
 
 DIR = "/srv/qunfs"
 EXAMPLE = re.compile(r"^(admin|server\d)# (.*\n(?:> .*\n)*)((?:(?!```|admin# |server\d# ).*\n)*)", re.MULTILINE)
@@ -239,6 +239,7 @@ def drill(hosts: Hosts, tmp_path_factory: pytest.TempPathFactory) -> Drill:
     return Drill(hosts)
 
 
+@pytest.mark.full
 def test_on_one_host(drill: Drill) -> None:
     drill.admin(f"qunfs init {DIR} -b 0 --contents replicated; useradd --system qunfs; chown -R qunfs: {DIR}")
     drill.admin("echo SERVE_OPTIONS=--metrics 9470+ >/etc/default/qunfs")

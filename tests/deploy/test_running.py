@@ -1,7 +1,11 @@
 """Processes in the background: where they listen, what they tell on SIGUSR1, and how they are found."""
 
+import pytest
+
 from tests.deploy.site import Site
 from tests.support.programs import eventually, needs_fuse
+
+pytestmark = pytest.mark.long
 
 
 @needs_fuse

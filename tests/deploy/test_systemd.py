@@ -9,6 +9,9 @@ from tests.deploy.hosts import Hosts
 from tests.rolling import releases
 from tests.support.programs import eventually
 
+pytestmark = pytest.mark.long
+
+
 Shell = Callable[[str], str]
 UNITS = "/etc/systemd/system"
 ENABLED = f"ls {UNITS}/multi-user.target.wants"

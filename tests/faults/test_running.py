@@ -17,6 +17,9 @@ from tests.faults.running import CLIENTS, SOURCES, Plan, run
 from tests.faults.schedule import KINDS, What, schedule
 from tests.simulation.linearizability import Verdict
 
+pytestmark = pytest.mark.long
+
+
 PLANS = [Plan(seed=7, b=1, operations=1800, moves=36), Plan(seed=22, b=2, operations=1800, moves=36)]
 
 
@@ -29,6 +32,7 @@ def test_these_seeds_bring_about_every_kind_of_fault() -> None:
     assert {move.kind for move in moves if move.kind} == set(KINDS)
 
 
+@pytest.mark.full(cases=["b=1"])
 @pytest.mark.parametrize("plan", PLANS, ids=lambda plan: f"b={plan.b}")
 def test_clients_are_told_the_truth_whatever_happens_to_replicas(plan: Plan, tmp_path: Path) -> None:
     print(f"python -m tests.faults {plan}")

@@ -31,6 +31,9 @@ from qunfs.server.disk_rows import DiskRows
 from tests.support.clusters import running
 from tests.support.programs import done, qunfs
 
+pytestmark = pytest.mark.full
+
+
 PATIENCE_S = 120.0
 ASYNC = ("--durability", "async")
 SUPERUSER = Credentials(0, 0)

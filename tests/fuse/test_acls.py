@@ -13,7 +13,7 @@ from tests.fuse.conftest import FROZEN, as_user, needs_calls, needs_root, needs_
 from tests.objects.acls import ACCESS, DEFAULT, SHARED, encode, with_entries
 from tests.support.programs import eventually, needs
 
-pytestmark = needs_root
+pytestmark = [pytest.mark.full, needs_root]
 
 NAMED, USER, GROUP = 2000, 61001, 62000
 REVOKED = SHARED.replace("2000", "2001")
@@ -163,6 +163,7 @@ def test_writes_are_committed_before_an_acl_is_set(mount, mounter, namespace):
         assert (other / "f").stat().st_size == 4
 
 
+@pytest.mark.quick
 def test_too_many_entries_are_refused_and_the_log_names_the_limit(mount):
     os.setxattr(mount.path, DEFAULT, encode(with_entries(32)))
     with refused(errno.E2BIG):

@@ -21,7 +21,7 @@ from tests.mounting.machine import AS_NOBODY, own_machine
 from tests.objects.acls import ACCESS, DEFAULT, NO_ID, SHARED, encode, pack_entries
 from tests.support.programs import done, eventually, needs
 
-pytestmark = needs_root
+pytestmark = [pytest.mark.full, needs_root]
 
 GROUPS = {0: (), 3001: (), 3002: (3001,), 3003: (3002, 3004), 3004: (3001, 3002, 3003)}
 """The users, with their supplementary groups."""
@@ -195,6 +195,7 @@ def test_random_calls_end_as_in_a_local_directory(tmp_path):
     compare(tmp_path, "few", 400, "replicated")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["default", "pure", "writeback", "hidden"])
 def test_many_random_calls_end_as_in_a_local_directory(tmp_path, monkeypatch, kind):
     if variable := {"pure": "QUNFS_PURE", "hidden": HIDE_CALLERS}.get(kind):

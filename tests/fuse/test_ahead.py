@@ -311,6 +311,7 @@ async def test_nearby_too_if_they_were_listed_before(site, autojump_clock):
     assert await site.waits(site.stat_all(top, 8, (4,))) <= 3 + 4
 
 
+@pytest.mark.full
 async def test_a_large_directory_is_fetched_only_for_who_goes_through_it(site, autojump_clock):
     top = await top_of(site, 300)
     await trio.sleep(1)

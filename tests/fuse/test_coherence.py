@@ -18,6 +18,8 @@ from tests.nfsd.guest_site import Server
 from tests.nfsd.on_tcp import PATIENCE_S, Link
 from tests.support.programs import eventually, said, stopped
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(scope="module")
 def site():

@@ -20,6 +20,9 @@ from tests.fuse.lingering import AGO_MAX
 from tests.support.programs import eventually, stopped
 from tests.support.threads import at_once
 
+pytestmark = pytest.mark.full
+
+
 HERE = "queries answered here"
 TIME_NS = 1_000_000_000_123_456_789
 
@@ -103,6 +106,7 @@ def test_the_holder_sees_what_another_mount_has_completed(holder, other):
     eventually(lambda: holder.counter("leases recalled") > recalled)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("moved", ["above", "file"])
 def test_the_holder_opens_by_the_present_names(holder, other, moved):
     """Renaming a directory that is not delegated recalls nothing."""

@@ -7,6 +7,8 @@ import sys
 import threading
 from types import SimpleNamespace
 
+import pytest
+
 from qunfs.fuse_client.binding.handlers import Write
 from qunfs.fuse_client.binding.notifications import to_kernel
 from qunfs.fuse_client.page_cache import KernelCaches, PageCacheIO
@@ -55,6 +57,7 @@ def test_a_follower_reads_no_zeros(m):
     assert b"".join(seen) == b"".join(lines)
 
 
+@pytest.mark.long
 def test_followers_read_no_zeros_while_many_pages_are_dropped(m):
     """One of them asks for the size meanwhile, and the others still have the last page."""
     start = 32 * 1024 * 1024

@@ -8,6 +8,9 @@ import pytest
 from tests.fuse.holders import ASKING, fsync, names, running_site
 from tests.fuse.lingering import FAR
 
+pytestmark = pytest.mark.long
+
+
 FILES = 60
 
 

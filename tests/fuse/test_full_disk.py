@@ -11,6 +11,9 @@ import pytest
 from tests.fuse.conftest import refused
 from tests.fuse.disks import disk, switch_of
 
+pytestmark = pytest.mark.full
+
+
 KIB = 1024
 BLOCK = 64 * KIB
 

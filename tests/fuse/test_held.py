@@ -18,6 +18,9 @@ from tests.fuse.conftest import refused
 from tests.fuse.test_present_names import held
 from tests.support.programs import eventually
 
+pytestmark = pytest.mark.full
+
+
 TEXT = random.Random(1).randbytes(5000)
 
 

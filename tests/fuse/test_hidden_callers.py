@@ -21,7 +21,7 @@ from qunfs.protocol.model.operation import Credentials
 from tests.fuse.conftest import REPOSITORY, as_user, needs_root, refused
 from tests.support.programs import PATIENCE_S, skip_without_fuse
 
-pytestmark = needs_root
+pytestmark = [pytest.mark.full, needs_root]
 
 USER, GROUP, OTHER_GROUP = 61001, 62000, 62001
 WHO = Credentials(USER, USER)
@@ -41,6 +41,7 @@ def of_group(path, mode, group=GROUP):
     os.chmod(path, mode)
 
 
+@pytest.mark.quick
 def test_a_member_of_a_group_has_its_rights(hidden):
     for name, group in (("d", GROUP), ("e", OTHER_GROUP), ("d/sub", 62002)):
         (hidden / name).mkdir()

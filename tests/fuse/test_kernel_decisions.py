@@ -18,6 +18,8 @@ from tests.fuse.holders import running_site
 from tests.fuse.namespace import Namespace
 from tests.fuse.test_present_names import OPTIONS, RENAME_EXCHANGE, RENAME_NOREPLACE, held, opened, rename2
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(scope="module", params=["seen", "hidden"])
 def mounts(request):

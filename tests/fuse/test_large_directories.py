@@ -21,6 +21,9 @@ from qunfs.vfs.open_file import SUPERUSER
 from tests.fuse.namespace import new_core
 from tests.fuse.test_ahead import FAR_S, NEAR_S, NUMBERS, OWNER, STAT, Site
 
+pytestmark = pytest.mark.full
+
+
 NAMES = 5000
 BATCHES = math.ceil(NAMES / prefetch.BATCH_ENTRIES)
 START = prefetch.MISSES_LARGE + 2
@@ -101,6 +104,7 @@ async def site(tmp_path, monkeypatch, nursery, autojump_clock):
     store.close()
 
 
+@pytest.mark.quick(cases=["by inode"])
 @pytest.mark.parametrize("order", ["listed", "by name", "by inode"])
 async def test_a_program_that_goes_in_order_gets_batches(site, autojump_clock, order):
     await site.fill()

@@ -23,6 +23,9 @@ from qunfs.host import mounts
 from tests.support.clusters import SharedCluster
 from tests.support.threads import at_once
 
+pytestmark = pytest.mark.long
+
+
 CLIENTS = 3
 PATIENCE_S = 120.0
 HANG_S = 400.0
@@ -60,6 +63,7 @@ def places(three: list[Path], request: pytest.FixtureRequest) -> Iterator[list[P
     watchdog.cancel()
 
 
+@pytest.mark.full
 def test_exclusive_creation_has_one_winner(places: list[Path]) -> None:
     for number in range(ROUNDS):
         name = f"f{number}"
@@ -140,6 +144,7 @@ def test_renames_onto_one_name_leave_one_of_them(places: list[Path]) -> None:
         assert (places[0] / "to").stat().st_nlink == 1
 
 
+@pytest.mark.full
 def test_a_directory_is_removed_or_filled(places: list[Path]) -> None:
     seen = Counter[str]()
     for number in range(ROUNDS):

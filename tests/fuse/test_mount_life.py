@@ -24,6 +24,8 @@ from tests.fuse.conftest import is_mounted, refused
 from tests.fuse.namespace import new_core
 from tests.support.programs import needs_fuse
 
+pytestmark = pytest.mark.long
+
 
 def test_unmounted_from_outside(mounter, namespace):
     mount = mounter(namespace)

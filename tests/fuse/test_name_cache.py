@@ -5,6 +5,8 @@ import os
 import socket
 import stat
 
+import pytest
+
 from tests.fuse.conftest import needs_root, refused
 
 RENAME_NOREPLACE, RENAME_EXCHANGE = 1, 2
@@ -71,6 +73,7 @@ def make(directory, count):
     return names
 
 
+@pytest.mark.full
 def test_a_long_listing(m):
     names = make(m, 400)
     assert sorted(os.listdir(m)) == names

@@ -9,7 +9,7 @@ import pytest
 from tests.fuse.holders import fsync, running_site
 from tests.support.programs import qunfs, said, skip_without_fuse
 
-pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="loop devices need root")
+pytestmark = [pytest.mark.full, pytest.mark.skipif(os.geteuid() != 0, reason="loop devices need root")]
 
 SYNCED = b"0123456789" * 30_000
 

@@ -2,12 +2,15 @@
 
 import random
 
+import pytest
+
 from tests.posix.system import Directory
 
 NAMES = 400
 JUMPS = 50
 
 
+@pytest.mark.full
 def test_a_jump_reads_what_is_there_and_little_more(mount, namespace):
     for number in range(NAMES):
         (mount.path / f"{number}").touch()

@@ -13,6 +13,9 @@ from qunfs.nfs.types import createmode3, sattr3
 from qunfs.protocol.model.operation import Credentials
 from tests.fuse.conftest import refused
 
+pytestmark = pytest.mark.full
+
+
 STRICT = ("attr_timeout=0", "entry_timeout=0")
 
 

@@ -18,6 +18,8 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.content_store import ContentStore
 from tests.fuse.namespace import SERVERS, new_core
 
+pytestmark = pytest.mark.full
+
 
 def new_service():
     return MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)

@@ -6,6 +6,8 @@ import pytest
 
 from tests.fuse.holders import running_site
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(scope="module", params=["local", "replicated"])
 def mounts(request):

@@ -11,6 +11,9 @@ from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.protocol.model.operation import Credentials
 from tests.fuse.conftest import refused
 
+pytestmark = pytest.mark.full
+
+
 STRICT = ("attr_timeout=0", "entry_timeout=0")
 
 

@@ -9,6 +9,9 @@ import pytest
 from qunfs.vfs.content_store import is_marked
 from tests.fuse.crashes import close, content_file, crash
 
+pytestmark = pytest.mark.full
+
+
 SET_NS = 2
 """The mtime of each file before it is written again."""
 

@@ -16,6 +16,8 @@ from tests.fuse.holders import ASKING, fsync, names, running_site
 from tests.fuse.samples import SEALED
 from tests.support.programs import eventually, said, stopped
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(scope="module")
 def site():
@@ -112,6 +114,7 @@ def test_the_user_hears_of_what_a_killed_mount_has_left(site, holder, other):
     assert holder.unsent() == 1
 
 
+@pytest.mark.long
 def test_umount_without_replicas_says_what_is_unsent(site, holder, other):
     here = holder.delegated()
     (here / "draft").write_text("12345")
@@ -161,6 +164,7 @@ def test_a_mount_that_is_killed_during_a_truncation_finishes_it(site, holder, ot
     assert other.view(path).stat().st_size == 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fate", ["stopped", "killed"])
 def test_others_go_ahead_and_both_files_are_kept(holder, other, fate):
     here = filled(holder, "moved")
@@ -187,6 +191,7 @@ def test_others_go_ahead_and_both_files_are_kept(holder, other, fate):
     assert conflict in holder.log.read_text()
 
 
+@pytest.mark.long
 def test_the_journal_does_not_undo_what_another_mount_has_set_since(holder, other):
     here = filled(holder, "contested", "alone")
     for name in ("contested", "alone"):
@@ -206,6 +211,7 @@ def test_the_journal_does_not_undo_what_another_mount_has_set_since(holder, othe
     assert found == [(0o600, b"new"), (0o666, b"old")]
 
 
+@pytest.mark.long
 def test_close_fails_for_a_mode_that_another_mount_has_overtaken(site, other):
     mount = site.mount("", lingers=True)
     path = filled(mount, "f") / "f"
@@ -218,6 +224,7 @@ def test_close_fails_for_a_mode_that_another_mount_has_overtaken(site, other):
     assert path.stat().st_mode & 0o777 == 0o600
 
 
+@pytest.mark.long
 def test_umount_says_that_an_update_was_refused(holder, other):
     here = filled(holder, "f")
     (here / "f").unlink()
@@ -266,6 +273,7 @@ def test_a_full_contents_disk_stops_no_names(site, other, tmp_path):
         assert str(mount.contents) in mount.umount(code=1)
 
 
+@pytest.mark.long
 def test_a_contents_disk_that_turns_read_only_keeps_what_is_unsent(site, other, tmp_path):
     image = tmp_path / "image"
     subprocess.run(["mkfs.ext4", "-q", "-F", image, "16m"], check=True)

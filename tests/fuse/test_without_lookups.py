@@ -9,6 +9,9 @@ import pytest
 
 from tests.fuse.conftest import FROZEN, as_user, needs_calls, refused
 
+pytestmark = pytest.mark.long
+
+
 TIMEOUT_S = 1.0
 OPTIONS = (f"attr_timeout={TIMEOUT_S}", f"entry_timeout={TIMEOUT_S}")
 USER = 1234

@@ -13,6 +13,8 @@ from tests.support.programs import eventually
 from tests.upkeep.house import House, User
 from tests.watching.tools import ASYNC, here, restart_with_a_wrong_clock, told
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def house(monkeypatch):

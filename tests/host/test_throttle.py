@@ -14,6 +14,9 @@ from qunfs.host import processes
 from qunfs.host.throttle import LINES_MAX, Throttle
 from tests.support.programs import done, qunfs
 
+pytestmark = pytest.mark.full
+
+
 TIMES = 50
 STRICT = "attr_timeout=0,entry_timeout=0"
 

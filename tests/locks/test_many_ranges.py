@@ -16,6 +16,9 @@ from qunfs.objects.locks import HELD_MAX
 from tests.contents.conftest import ALICE
 from tests.locks.conftest import fails, lock
 
+pytestmark = pytest.mark.full
+
+
 MANY = HELD_MAX + 72
 
 

@@ -24,6 +24,9 @@ from tests.fuse.conftest import refused
 from tests.locks import holder
 from tests.support.programs import QUNFS, stopped
 
+pytestmark = pytest.mark.long
+
+
 TRY = fcntl.LOCK_EX | fcntl.LOCK_NB
 _FLOCK = struct.Struct("hhqqi4x")
 
@@ -63,6 +66,7 @@ def ofd(fd, command, kind, start=0, length=0):
     return kind, start, length
 
 
+@pytest.mark.full
 def test_flock_until_the_last_close(paths):
     with opened(paths[1]) as other:
         with opened(paths[0]) as fd:
@@ -105,6 +109,7 @@ def test_a_wait_ends_by_a_signal_or_with_the_holder(paths, side):
         fcntl.lockf(fd, fcntl.LOCK_EX)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("how", ["flock", "lockf"])
 def test_a_counter(paths, how):
     together("count", [*paths, paths[0]], 10, how)
@@ -123,6 +128,7 @@ def test_mapped_pages_and_the_size_go_with_the_lock(paths):
             assert os.pread(other, 10, 0) == b"Longer"
 
 
+@pytest.mark.full
 def test_sqlite_keeps_every_row(paths):
     paths[0].write_bytes(b"")
     with contextlib.closing(sqlite3.connect(paths[0])) as database:
@@ -280,6 +286,7 @@ def is_cached(fd):
         return bool(resident.value & 1)
 
 
+@pytest.mark.full
 def test_open_files_that_have_not_changed_keep_their_pages(paths):
     names = ("kept", "chmodded", "written")
     for name in names:

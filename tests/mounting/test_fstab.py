@@ -17,7 +17,7 @@ from qunfs.host import mounts, processes
 from tests.mounting.machine import AS_NOBODY, NOBODY, PATIENCE_S, Machine, own_machine
 from tests.support.programs import eventually, needs_fuse
 
-pytestmark = needs_fuse
+pytestmark = [pytest.mark.long, needs_fuse]
 
 GENERATOR = Path("/lib/systemd/system-generators/systemd-fstab-generator")
 MANUAL = Path(__file__).parents[2] / "docs/guides/mounting.md"

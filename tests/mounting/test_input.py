@@ -162,6 +162,7 @@ def test_a_missing_or_broken_fusermount(tmp_path: Path, monkeypatch: pytest.Monk
             call()
 
 
+@pytest.mark.full
 def test_a_path_that_the_locale_cannot_spell(tmp_path: Path) -> None:
     made = cluster.create(tmp_path / os.fsdecode(b"j\xf6rg \xc3\xbc"), b=0, clients=1)
     in_ascii = os.environ | {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}

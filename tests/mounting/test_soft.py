@@ -21,6 +21,8 @@ from qunfs.vfs.cheap_lock import CheapLock
 from tests.mounting.machine import PATIENCE_S
 from tests.support.programs import needs_fuse, stopped
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(scope="module")
 def system() -> Iterator[System]:

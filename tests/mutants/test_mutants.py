@@ -33,18 +33,21 @@ def verdicts(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
     return {verdict["mutant"]: verdict for verdict in json.loads(path.read_text())}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", QUICK)
 def test_killed(verdicts: dict[str, dict[str, object]], name: str) -> None:
     verdict = verdicts[name]
     assert verdict["verdict"] == "killed", f"{verdict['breaks']} {verdict['how']}"
 
 
+@pytest.mark.full
 def test_every_mutant_finds_its_functions() -> None:
     renamed = Mutant("renamed", "none", "nowhere", lambda: replace_function(VersionStore.rolled, print), ())
     assert "rolled" in misfit(renamed)
     assert {name: why for name, mutant in MUTANTS.items() if (why := misfit(mutant))} == {}
 
 
+@pytest.mark.full
 def test_a_mutant_that_nothing_notices_survives() -> None:
     """And one whose tests cannot be run is not taken for dead."""
     harmless = Mutant("harmless", "none", "nowhere", lambda: None, ("tests/protocol/test_object_list.py",))

@@ -18,6 +18,8 @@ from qunfs.server import service
 from tests.net.conftest import HANG_SECONDS, Bench
 from tests.support.cuts import deafen, hear
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def bench(cluster: Cluster) -> Iterator[Bench]:

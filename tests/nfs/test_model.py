@@ -6,6 +6,7 @@ of all objects.  Every update is issued again at once (LocalQu), and later, when
 
 import random
 
+import pytest
 import trio
 from hypothesis import settings
 from hypothesis import strategies as st
@@ -31,6 +32,9 @@ from qunfs.protocol.model.operation import Code, Credentials
 from tests.nfs.reference import Reference
 from tests.nfs.tree import check_tree
 from tests.support.local_qu import START_NS, LocalQu
+
+pytestmark = pytest.mark.long
+
 
 CLIENTS = 3
 USERS = (Credentials(0, 0), Credentials(1000, 1000, (50,)), Credentials(2000, 2000, (50, 60)), Credentials(3000, 60))

@@ -19,6 +19,8 @@ from tests.nfs.conftest import ROOT_USER as U
 from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 
+pytestmark = pytest.mark.long
+
 
 class Asked(Replicas):
     """Counts the requests that each replica gets from clients."""

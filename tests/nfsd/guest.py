@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 import pytest
 
 from tests.nfsd.guest_image import FETCHED, KERNEL, Image, find
-from tests.tiers import QUICK, tier_of
+from tests.support.tiers import CURRENT, QUICK
 
 HOST: Final = "10.0.2.2"
 ADDRESS: Final = "10.0.2.15"
@@ -106,8 +106,7 @@ class Guest:
 
 def require(*programs: str | Path) -> None:
     """Skip the test unless a guest with these programs can run here."""
-    test = os.environ["PYTEST_CURRENT_TEST"].rpartition(" (")[0]
-    assert tier_of(test) > QUICK, "the quick tier needs no QEMU: give this test an entry in tests/tiers.py"
+    assert os.environ[CURRENT] != QUICK.name, "the quick tier needs no QEMU: mark this test as full or long"
     if platform.machine() != "x86_64":
         pytest.skip("the guest runs this machine's programs, which are not for x86-64")
     if missing := [str(needed) for needed in (_QEMU, KERNEL, "ip", *_ALWAYS, *programs) if find(needed) is None]:

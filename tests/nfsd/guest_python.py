@@ -38,7 +38,7 @@ def pack_posix_suite(folder: Path) -> str:
     shutil.copy(_TESTS / "fuse/forking.py", folder / "tests/fuse")
     (folder / "tests/support").mkdir()
     shutil.copy(_TESTS / "support/programs.py", folder / "tests/support")
-    (folder / "pytest.ini").touch()
+    (folder / "pytest.ini").write_text("[pytest]\nmarkers =\n  quick\n  full\n  long\n")
     environment = f"env -i PATH=/usr/bin PYTHONPATH={folder} QUNFS_POSIX_NFS=/mnt"
     plain = "-q --tb=native --capture=no -p no:cacheprovider -p no:logging"  # the rest costs more than the tests
     command = f"cd {folder}/tests/posix && {environment} {PYTHON} -S -m pytest {plain}"

@@ -296,6 +296,7 @@ def descriptors():
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
+@pytest.mark.full
 async def test_a_thousand_connections(nfs, top, descriptors):
     async with listening(nfs) as connect:
         links, answer = [await connect() for _ in range(1000)], held(nfs.server.core.before_query, 1000)

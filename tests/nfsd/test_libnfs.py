@@ -24,7 +24,10 @@ from tests.nfsd.guest_relay import Relay
 from tests.nfsd.guest_site import Site, serving
 from tests.nfsd.guest_tree import LARGE, TREE, digests, plant
 
-pytestmark = pytest.mark.skipif(not shutil.which("nfs-cp"), reason="needs libnfs-utils: run scripts/setup --for-tests")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(not shutil.which("nfs-cp"), reason="needs libnfs-utils: run scripts/setup --for-tests"),
+]
 
 
 class Client:

@@ -23,6 +23,9 @@ from tests.nfsd.guest_site import LIAR, Server, Site, serving
 from tests.nfsd.guest_tree import LARGE, TREE, digests, plant, toolchain
 from tests.objects.acls import ACCESS, DEFAULT, SHARED, setfacl
 
+pytestmark = pytest.mark.long
+
+
 DIGESTS = "find . -type f -exec md5sum {} +"
 NAMING = {
     "MKDIR": "mkdir d",

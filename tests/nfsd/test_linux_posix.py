@@ -4,10 +4,15 @@ import os
 import re
 from pathlib import Path
 
+import pytest
+
 from tests.nfsd.guest import PATIENCE_S, booted, require
 from tests.nfsd.guest_python import interpreter, pack_posix_suite
 from tests.nfsd.guest_relay import Relay
 from tests.nfsd.guest_site import serving
+
+pytestmark = pytest.mark.long
+
 
 OPTIONS = "nolock,actimeo=3600"
 """The client keeps what replies have told it, so a wrong one shows; and nothing depends on the machine's speed."""

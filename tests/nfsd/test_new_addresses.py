@@ -4,6 +4,7 @@ import socket
 import subprocess
 from ipaddress import ip_address
 
+import pytest
 import trio
 
 from qunfs.nfsd import new_addresses
@@ -48,6 +49,7 @@ async def test_no_call_is_read_until_then(nursery):
     assert served[0] >= until
 
 
+@pytest.mark.full
 def test_the_kernel_tells_of_an_address(tmp_path):
     async def watch():
         addresses = AddressWatcher()

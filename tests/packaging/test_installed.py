@@ -18,6 +18,9 @@ from tests.packaging.environments import Environment, build, git, run
 from tests.support.namespaces import with_own_mounts
 from tests.support.programs import needs, needs_fuse
 
+pytestmark = pytest.mark.full
+
+
 BUILT = (native.BUILDS / native.digest()).is_dir()
 VERSION = "0.1.1.post7+g1a2b3c4"
 RELEASE = f"qunfs-{VERSION}"
@@ -96,6 +99,7 @@ def test_the_wheel_has_all_of_qunfs_and_takes_no_other_name(wheel: Path, place: 
     assert tops == {"qunfs", "_qunfs_old_packages", RELEASE}
 
 
+@pytest.mark.long
 def test_the_version_of_the_sdist_is_in_program_manual_and_image_tag(installed: Environment, tmp_path: Path) -> None:
     assert run(installed.qunfs, "--version").startswith(f"qunfs {VERSION}\n")
     assert VERSION in (installed.home / "share/man/man1/qunfs.1").read_text()
@@ -172,6 +176,7 @@ def test_the_demo_runs(installed: Environment) -> None:
     assert ("ran uncompiled" in said) != BUILT
 
 
+@pytest.mark.long
 @needs_demo
 def test_the_demo_runs_for_an_ordinary_user(installed: Environment, tmp_path: Path) -> None:
     if "NoNewPrivs:\t1" in Path("/proc/self/status").read_text():

@@ -12,6 +12,9 @@ from qunfs import native
 from qunfs.fuse_client.binding import hooks_library
 from tests.packaging.environments import Environment, git, run
 
+pytestmark = pytest.mark.long
+
+
 RELEASED = "51d6617"
 
 

@@ -22,7 +22,10 @@ NEEDED = (
     "qunfs/fuse_client/binding/hooks_library.py",
 )
 
-pytestmark = pytest.mark.skipif(not (native.ROOT / ".gitattributes").exists(), reason="an sdist lacks git's files")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.skipif(not (native.ROOT / ".gitattributes").exists(), reason="an sdist lacks git's files"),
+]
 
 
 def commit(checkout: Path) -> str:

@@ -21,6 +21,9 @@ from tests.posix.shared import (
 )
 from tests.posix.system import bound
 
+pytestmark = pytest.mark.full
+
+
 AT_EACCESS = 0x200
 
 

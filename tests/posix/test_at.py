@@ -9,6 +9,9 @@ from tests.fuse.conftest import refused
 from tests.posix.people import ALICE, acting
 from tests.posix.shared import directory, opened, touch
 
+pytestmark = pytest.mark.long
+
+
 CALLS = {
     "openat": lambda fd, path: os.close(os.open(path, os.O_RDONLY, dir_fd=fd)),
     "mkdirat": lambda fd, path: os.mkdir(f"{path}2", dir_fd=fd),

@@ -20,6 +20,9 @@ from tests.posix.shared import (
     touch,
 )
 
+pytestmark = pytest.mark.full
+
+
 test_bad_paths = bad_paths(os.chdir)
 test_good_paths = good_paths(os.chdir, os.mkdir)
 test_follows_links = follows_links(lambda path: (os.chdir(path), os.chdir("..")), os.mkdir)

@@ -26,6 +26,8 @@ from tests.posix.shared import (
 )
 from tests.posix.times import moves, moves_nothing
 
+pytestmark = pytest.mark.full
+
 
 def chmod(path):
     os.chmod(path, 0o640)

@@ -21,6 +21,8 @@ from tests.posix.shared import (
 )
 from tests.posix.times import moves, moves_nothing
 
+pytestmark = pytest.mark.full
+
 
 def chown(path):
     os.chown(path, 1, 2)

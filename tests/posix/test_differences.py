@@ -2,8 +2,12 @@
 
 import importlib
 
+import pytest
+
 from tests.posix.differences import DIFFERENCES
 from tests.posix.nfs_differences import NFS_DIFFERENCES, NFS_UNCERTAIN
+
+pytestmark = pytest.mark.full
 
 
 def test_what_is_listed_exists():

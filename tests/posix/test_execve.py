@@ -12,6 +12,8 @@ from tests.fuse.conftest import refused
 from tests.posix.people import ALICE, BOB, CAROL, STAFF, acting, show
 from tests.posix.shared import bad_paths, follows_links, needs_search, opened, touch
 
+pytestmark = pytest.mark.full
+
 
 def install(path):
     shutil.copy("/bin/true", path)

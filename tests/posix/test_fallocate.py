@@ -10,6 +10,9 @@ from tests.posix.shared import opened, read
 from tests.posix.system import fallocate
 from tests.posix.times import moves
 
+pytestmark = pytest.mark.full
+
+
 KEEP_SIZE, PUNCH_HOLE = 1, 2
 
 

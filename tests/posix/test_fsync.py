@@ -10,6 +10,9 @@ from tests.posix.people import ALICE, acting
 from tests.posix.shared import opened, read, touch
 from tests.posix.times import moves_nothing
 
+pytestmark = pytest.mark.full
+
+
 both = pytest.mark.parametrize("sync", [os.fsync, os.fdatasync])
 
 

@@ -21,6 +21,8 @@ from tests.posix.shared import (
 from tests.posix.system import bound, link_following
 from tests.posix.times import moves, moves_nothing
 
+pytestmark = pytest.mark.full
+
 
 def link_from(path):
     os.link(path, f"{len(os.listdir())}", follow_symlinks=False)

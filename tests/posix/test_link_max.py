@@ -15,6 +15,8 @@ from tests.posix.conftest import MOUNT, PLAIN
 from tests.posix.shared import touch
 from tests.posix.times import moves_nothing
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(params=[PLAIN, MOUNT])
 def place(request, base):

@@ -9,6 +9,9 @@ import pytest
 from tests.fuse.conftest import in_child, refused
 from tests.posix.shared import opened, touch
 
+pytestmark = pytest.mark.full
+
+
 EXCLUSIVE = fcntl.LOCK_EX | fcntl.LOCK_NB
 SHARED = fcntl.LOCK_SH | fcntl.LOCK_NB
 

@@ -8,6 +8,8 @@ import pytest
 from tests.fuse.conftest import refused
 from tests.posix.shared import opened
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def fd():

@@ -22,6 +22,9 @@ from tests.posix.shared import (
 )
 from tests.posix.times import moves, moves_nothing
 
+pytestmark = pytest.mark.full
+
+
 DEVICE = os.makedev(1, 3)
 
 

@@ -8,10 +8,15 @@ import mmap
 import os
 import signal
 
+import pytest
+
 from tests.fuse.conftest import refused
 from tests.posix.people import ALICE, acting
 from tests.posix.shared import mode_of, opened, read, touch, write
 from tests.posix.times import moves, settle
+
+pytestmark = pytest.mark.full
+
 
 PAGE = mmap.PAGESIZE
 

@@ -21,6 +21,9 @@ from tests.posix.shared import (
 from tests.posix.system import Directory
 from tests.posix.times import moves, settle
 
+pytestmark = pytest.mark.full
+
+
 DT_FIFO, DT_DIR, DT_REG, DT_LNK = 1, 4, 8, 10
 
 
@@ -74,6 +77,7 @@ def test_names_are_bytes():
     assert sorted(listing("d")) == sorted([*names, b".", b".."])
 
 
+@pytest.mark.long
 def test_many_entries_are_listed_and_removed_meanwhile():
     names = fill(700)
     found = listing("d")
@@ -145,6 +149,7 @@ def test_permission_counts_at_open():
             assert b"f" in stream.names()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [5, 300])
 def test_positions(count):
     fill(count)
@@ -173,6 +178,7 @@ def test_rewinding_shows_what_is_new():
         assert set(stream.names()) == {b".", b"..", b"0", b"2", b"new"}
 
 
+@pytest.mark.long
 def test_what_stays_is_listed_once_whatever_comes_and_goes():
     stay = fill(150)
     for i in range(100):

@@ -12,6 +12,8 @@ from tests.posix.shared import mode_of, touch, write
 from tests.posix.system import link_following
 from tests.posix.times import moves
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(params=["unlinked", "replaced"])
 def fd(request):

@@ -22,6 +22,8 @@ from tests.posix.shared import (
 from tests.posix.system import bound
 from tests.posix.times import moves, moves_nothing
 
+pytestmark = pytest.mark.full
+
 
 def away(path):
     os.rename(path, "target")

@@ -13,6 +13,9 @@ from tests.posix.shared import directory, needs_write_in_parent, read, sticky_pa
 from tests.posix.system import RENAME_EXCHANGE, RENAME_NOREPLACE, bound, renameat2
 from tests.posix.times import moves, moves_nothing
 
+pytestmark = pytest.mark.full
+
+
 KINDS = {
     "file": touch,
     "directory": os.mkdir,

@@ -22,6 +22,9 @@ from tests.posix.shared import (
 from tests.posix.system import bound
 from tests.posix.times import moves, moves_nothing
 
+pytestmark = pytest.mark.full
+
+
 test_bad_paths = bad_paths(os.rmdir)
 test_good_paths = good_paths(os.rmdir, os.mkdir)
 test_missing = missing_file(os.rmdir)

@@ -23,6 +23,9 @@ from tests.posix.shared import (
 )
 from tests.posix.times import TICK_S, moves_nothing
 
+pytestmark = pytest.mark.full
+
+
 test_bad_paths = bad_paths(os.stat)
 test_lstat_bad_paths = bad_paths(os.lstat)
 test_good_paths = good_paths(os.stat, touch)

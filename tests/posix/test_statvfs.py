@@ -3,8 +3,13 @@
 import errno
 import os
 
+import pytest
+
 from tests.fuse.conftest import refused
 from tests.posix.shared import bad_paths, follows_links, good_paths, missing_file, needs_search, opened, touch
+
+pytestmark = pytest.mark.full
+
 
 test_bad_paths = bad_paths(os.statvfs)
 test_good_paths = good_paths(os.statvfs, touch)

@@ -24,6 +24,8 @@ from tests.posix.shared import (
 )
 from tests.posix.times import moves, moves_nothing, settle
 
+pytestmark = pytest.mark.full
+
 
 def link_at(path):
     os.symlink("target", path)

@@ -23,6 +23,8 @@ from tests.posix.shared import (
 )
 from tests.posix.times import moves, moves_nothing
 
+pytestmark = pytest.mark.full
+
 
 def truncate(path):
     os.truncate(path, 3)

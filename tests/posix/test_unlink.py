@@ -23,6 +23,9 @@ from tests.posix.shared import (
 from tests.posix.system import bound
 from tests.posix.times import moves, moves_nothing
 
+pytestmark = pytest.mark.full
+
+
 test_bad_paths = bad_paths(os.unlink)
 test_good_paths = good_paths(os.unlink, touch)
 test_missing = missing_file(os.unlink)

@@ -21,6 +21,9 @@ from tests.posix.shared import (
 from tests.posix.system import AT_SYMLINK_NOFOLLOW, UTIME_NOW, UTIME_OMIT, utimensat
 from tests.posix.times import moves, moves_nothing
 
+pytestmark = pytest.mark.full
+
+
 NOW = (0, UTIME_NOW)
 OMIT = (0, UTIME_OMIT)
 SOME = (1_500_000_000, 123_456_789)

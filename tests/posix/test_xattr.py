@@ -22,6 +22,8 @@ from tests.posix.shared import (
 )
 from tests.posix.times import moves, moves_nothing
 
+pytestmark = pytest.mark.full
+
 
 def set_(path):
     os.setxattr(path, "user.a", b"1")

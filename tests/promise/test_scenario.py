@@ -7,6 +7,8 @@ from tests.promise import exceptions, scenario
 from tests.promise.records import RELEASES, read
 from tests.support.programs import skip_without_fuse
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(scope="module")
 def today():

@@ -24,6 +24,7 @@ def test_every_command_line_means_the_same(release: str) -> None:
     assert sorted(commands.breaks(recorded, today)) == exceptions.of(release, exceptions.COMMANDS)
 
 
+@pytest.mark.full
 @each_release
 def test_every_key_is_still_written(release: str) -> None:
     assert sorted(keys.breaks(read(release, "keys"), TREE)) == exceptions.of(release, exceptions.KEYS)

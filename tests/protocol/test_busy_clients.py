@@ -179,6 +179,7 @@ def test_a_client_waits_once_for_its_turn(then: Any, monkeypatch: pytest.MonkeyP
     assert pauses.count(0.9) == 1
 
 
+@pytest.mark.full
 def test_a_busy_client_that_waits_for_its_turns_is_answered() -> None:
     """Forty updates on forty objects are put off once each: that is not one client that does not wait."""
     site, objects = Site(round_trip=0.02), list(range(FIRST, FIRST + 40))

@@ -17,6 +17,9 @@ from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import servers_of, threshold
 from tests.protocol.strategies import OBJ, histories, timestamps
 
+pytestmark = pytest.mark.full
+
+
 Q = threshold(1)
 EVERYONE = (1 << Q.n) - 1
 MASKS = st.sampled_from([EVERYONE, 0b11111, 0b111110]) | st.integers(1, EVERYONE)

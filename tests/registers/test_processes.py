@@ -22,6 +22,9 @@ from qunfs.registers.limits import VALUE_BYTES_MAX
 from qunfs.registers.variants import a_masking, all_variants, u_masking
 from tests.registers.oracles import UNSETTLED, Operation, judge
 
+pytestmark = pytest.mark.long
+
+
 ROOT = Path(__file__).parents[2]
 PATIENCE_S = 120.0
 

@@ -10,6 +10,7 @@ from tests.registers.world import CONTROLS, VARIANTS, Plan, World, violation
 SEEDS = range(100)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_the_theorems_hold(variant):
     seen = sum((World(Plan(variant, seed)).run() for seed in SEEDS), Counter())

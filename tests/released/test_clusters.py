@@ -25,7 +25,7 @@ from tests.released.looking import behind, nfs_server, tree
 from tests.released.opening import mounted, move_ports, running, soon_after, undo_restart, unpack
 from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, needs_fuse
 
-pytestmark = needs_fuse
+pytestmark = [pytest.mark.full, needs_fuse]
 
 COMMITS = ("51d6617", "7074c879", "f5e91829", "9489ef97")
 """All but f5e91829 are releases."""
@@ -126,6 +126,7 @@ def test_registers_have_their_values_and_take_new_ones(old):
         assert trio.run(read_and_write, variant) == (value.encode(), b"new")
 
 
+@pytest.mark.long(cases=["7074c879-local", "9489ef97-replicated"])
 @pytest.mark.parametrize("old", ["7074c879-local", "7074c879-replicated", "9489ef97-replicated"], indirect=True)
 def test_the_locks_of_a_killed_mount_are_listed_and_then_free(old):
     assert "client-2" in done("locks", old.directory)

@@ -141,6 +141,7 @@ def newest_established(replicas: Path, obj: int) -> list[bytes]:
     return [value for key, value in version[0] if key.startswith(b"e")]
 
 
+@pytest.mark.full
 def test_what_it_had_shrinks_to_one_row_for_each_object(replicas: Path) -> None:
     server = 4  # which has never had some of the versions that were copied
     store = open_store(replicas / str(server) / "data", {}, "async")
@@ -186,6 +187,7 @@ def open_and_close(directory: Path, durability: str, report: Callable[[int], Non
     rows.close()
 
 
+@pytest.mark.full
 @pytest.mark.pure
 def test_killed_while_it_opens_and_shrinks_it_opens_again(replicas: Path, tmp_path: Path) -> None:
     point, was_killed = 0, True

@@ -13,7 +13,7 @@ from tests.released.looking import tree
 from tests.released.opening import mounted, move_ports, running, soon_after, unpack
 from tests.support.programs import done, needs_fuse
 
-pytestmark = needs_fuse
+pytestmark = [pytest.mark.full, needs_fuse]
 
 LABELS = ["before-resize", "after-resize"]
 
@@ -91,6 +91,7 @@ def test_the_resized_cluster_can_be_resized_again(old):
     assert "no faults" in done("fsck", old.directory)
 
 
+@pytest.mark.long
 def test_after_the_upgrade_one_snapshot_is_prolonged_and_the_older_one_dropped(old):
     young = old.snapshots[1]
     done("upgrade", old.directory, "--finish")

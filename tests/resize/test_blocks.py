@@ -451,6 +451,7 @@ async def test_false_snapshots_that_overfill_the_new_catalogs_stop_the_pass_with
 # ---- real servers
 
 
+@pytest.mark.full
 def test_what_happens_up_to_the_seal_is_there_afterwards():
     """A snapshot is taken between two passes, and the blocks of a file are put just before the seal."""
     data, late = os.urandom(len(LARGE)), []
@@ -518,6 +519,7 @@ def resized_by_command(site):
         processes.stop(new, range(new.n))
 
 
+@pytest.mark.full
 def test_pins_that_no_pass_has_heard_of_are_there_when_the_command_ends(monkeypatch):
     """A liar hides them, and the one correct server that has them is slower than the pause."""
     believed, check = BlockMover._believed, ResizeRun._check_snapshots
@@ -538,6 +540,7 @@ def test_pins_that_no_pass_has_heard_of_are_there_when_the_command_ends(monkeypa
         assert site.then(taken) == before
 
 
+@pytest.mark.full
 def test_a_resize_does_not_end_before_its_snapshots_are_checked(monkeypatch):
     async def fail(_survey):
         raise LocalError("too few block servers answer")

@@ -34,6 +34,9 @@ from tests.fuse.disks import disk
 from tests.support.clusters import ASYNC
 from tests.support.programs import done, eventually, needs_fuse, qunfs, said
 
+pytestmark = pytest.mark.long
+
+
 _KILLED = """
 import os, sys
 from qunfs.admin.resize import ResizeRun
@@ -92,6 +95,7 @@ def status(directory):
     return json.loads(done("status", directory, "--json"))
 
 
+@pytest.mark.quick
 def test_the_file_of_a_resize_reads_back_and_is_the_same_for_both_sets(tmp_path):
     before = cluster.create(tmp_path / "c", b=0, contents="replicated")
     during = resizing.begin(before.directory, threshold(1))
@@ -107,6 +111,7 @@ def test_the_file_of_a_resize_reads_back_and_is_the_same_for_both_sets(tmp_path)
     assert parse(tmp_path / "c/cluster.toml", text_of(after).encode()) == after
 
 
+@pytest.mark.quick
 def test_the_first_release_may_have_notes_with_the_names_of_a_resize(tmp_path):
     made = cluster.create(tmp_path / "c", b=0)
     text = text_of(made).replace(f"protocol = {made.protocol}\n", 'server_set = 5\nresize = "in May"\n')
@@ -129,6 +134,7 @@ def test_what_cannot_be_done_changes_nothing(tmp_path, words, why):
     assert cluster.load(made.directory) == made
 
 
+@pytest.mark.quick
 def test_a_cluster_with_the_older_protocol_is_sent_to_finish_its_upgrade(tmp_path):
     made = cluster.create(tmp_path / "c", b=0)
     (made.directory / "cluster.toml").write_text(text_of(made).replace(f"protocol = {made.protocol}\n", ""))
@@ -136,6 +142,7 @@ def test_a_cluster_with_the_older_protocol_is_sent_to_finish_its_upgrade(tmp_pat
         resizing.begin(made.directory, threshold(1))
 
 
+@pytest.mark.full
 @needs_fuse
 def test_a_mount_keeps_its_files_and_its_lock_up_and_down(tmp_path):
     c = tmp_path / "c"
@@ -169,6 +176,7 @@ def test_a_mount_keeps_its_files_and_its_lock_up_and_down(tmp_path):
         assert "useless" not in checked
 
 
+@pytest.mark.full
 @needs_fuse
 def test_a_sealed_cluster_says_so_and_can_be_cancelled(tmp_path):
     c = tmp_path / "c"
@@ -228,6 +236,7 @@ def test_a_mount_without_the_file_is_waited_for_or_says_what_it_lacks(tmp_path):
             assert sorted(os.listdir(m)) == ["early", "late"]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("step", ["sealed", "decided"])
 def test_new_servers_that_have_lost_the_copy_get_it_again(tmp_path, step):
     async def count(directory):

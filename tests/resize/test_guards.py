@@ -310,6 +310,7 @@ async def until(is_so):
             await trio.sleep(0.02)
 
 
+@pytest.mark.full
 async def test_a_client_that_has_lost_its_servers_does_not_follow_one_liar(tmp_path):
     old, new = begun(tmp_path / "c", b=1)
     with greeters(new, liars=[3]) as admitted:
@@ -351,6 +352,7 @@ def expect(one, name, cause=""):
     eventually(lambda: greets(one, keys), lambda seen: seen == (not cause, not cause, cause))
 
 
+@pytest.mark.full
 def test_a_client_with_all_rights_can_do_nothing_that_the_keys_can(running):
     old, new = running
     ((name, block),) = blocks_of(0, 1).items()
@@ -386,6 +388,7 @@ def test_a_client_with_all_rights_can_do_nothing_that_the_keys_can(running):
     trio.run(try_everything, new)
 
 
+@pytest.mark.full
 def test_keys_that_a_client_has_made_for_itself_seal_nothing(tmp_path):
     made = cluster.create(tmp_path / "c", b=0, clients=1, contents="replicated")
     shutil.copytree(made.directory, tmp_path / "own", ignore=shutil.ignore_patterns("servers"))
@@ -401,6 +404,7 @@ def test_keys_that_a_client_has_made_for_itself_seal_nothing(tmp_path):
         processes.stop(old, [0])
 
 
+@pytest.mark.full
 def test_the_seal_ends_the_connections_that_clients_have(running):
     old, _ = running
 
@@ -416,6 +420,7 @@ def test_the_seal_ends_the_connections_that_clients_have(running):
     expect(old, "copy", "sealed")
 
 
+@pytest.mark.full
 def test_a_sealed_server_stays_so_even_without_its_data_until_a_cancel(running):
     old, _ = running
     expect(old, "seal")
@@ -430,6 +435,7 @@ def test_a_sealed_server_stays_so_even_without_its_data_until_a_cancel(running):
     expect(back, "client-1")
 
 
+@pytest.mark.full
 def test_a_resize_that_was_killed_with_open_servers_can_only_be_finished(running, monkeypatch):
     old, new = running
 

@@ -20,7 +20,7 @@ from tests.deploy.site import private_site
 from tests.resize.users import CLIENTS, DIRECTORY, Manager
 from tests.support.programs import eventually, needs_fuse
 
-pytestmark = needs_fuse
+pytestmark = [pytest.mark.long, needs_fuse]
 
 C, FILE = DIRECTORY, DIRECTORY / "cluster.toml"
 SERVERS = ("ash", "beech", "cedar")

@@ -18,6 +18,8 @@ from tests.resize.test_blocks import resized_by_command
 from tests.snapshots.intruder import OPERATOR, Forger, directory, some_id
 from tests.snapshots.site import remove_all, running
 
+pytestmark = pytest.mark.full
+
 
 def test_a_table_arrives_whose_only_holder_hangs_during_the_pause(monkeypatch):
     """The other server that has promised to keep it is a liar, and has thrown it away."""

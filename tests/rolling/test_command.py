@@ -14,6 +14,8 @@ from tests.rolling import releases
 from tests.rolling.releases import NUMBERS, THIS
 from tests.support.programs import eventually, needs_fuse
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture
 def c(tmp_path, after_next):
@@ -43,6 +45,7 @@ def test_options_that_do_not_go_together_are_wrong_usage(tmp_path, words):
     THIS.said("upgrade", tmp_path, *words.split(), code=2)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("line", ["protocol = 12\n", ""], ids=["12", "none"])
 def test_a_cluster_with_protocol_12_starts_and_finishes_its_upgrade(protocol_12, tmp_path, line):
     c = tmp_path / "c"
@@ -122,6 +125,7 @@ def test_a_stopped_cluster_may_skip_a_release(c, after_next):
     assert told(after_next, c)["protocol"] == after_next.protocol
 
 
+@pytest.mark.full
 def test_the_old_file_does_not_undo_the_finish(c, successor):
     old = (c / "cluster.toml").read_text()
     successor.said("up", c)

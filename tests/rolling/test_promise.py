@@ -95,6 +95,7 @@ def test_no_format_changes_without_a_new_protocol(previous):
     assert not lines, f"{REMEDY}; if no byte of a released protocol changes, add to {SAME_BYTES}:\n" + "\n".join(lines)
 
 
+@pytest.mark.full
 def test_a_changed_format_is_noticed_and_a_changed_comment_is_not(tmp_path):
     changed = releases.copy(tmp_path)
     changed.edit("qunfs/blocks/messages.py", '"""The result code of a request."""', '"""A request ends so."""')
@@ -141,6 +142,7 @@ def differences(before, now):
     return Counter(new.split()[0] for old, new in zip(before, now, strict=True) if old != new)
 
 
+@pytest.mark.full
 def test_recorded_calls_and_messages_mean_the_same_to_both_releases(previous, recorded):
     before, now = replayed(previous, recorded), replayed(THIS, recorded)
     assert not differences(before, now), REMEDY
@@ -148,12 +150,14 @@ def test_recorded_calls_and_messages_mean_the_same_to_both_releases(previous, re
     assert not methods - {line.split()[0] for line in now}, "these methods are missing from the recording"
 
 
+@pytest.mark.long
 def test_calls_and_messages_of_older_protocols_mean_the_same_too(previous, tmp_path):
     for protocol in range(FIRST, previous.protocol):
         calls = record(protocol, tmp_path / str(protocol))
         assert not differences(replayed(previous, calls), replayed(THIS, calls)), REMEDY
 
 
+@pytest.mark.long
 def test_the_replay_notices_a_change_unless_it_has_a_new_protocol(previous, successor, recorded, tmp_path):
     before, careless = replayed(previous, recorded), releases.copy(tmp_path)
     assert not differences(before, replayed(successor, recorded))

@@ -13,12 +13,13 @@ from tests.rolling import load
 from tests.rolling.releases import THIS
 from tests.support.programs import eventually, needs_fuse, qunfs
 
-pytestmark = needs_fuse
+pytestmark = [pytest.mark.long, needs_fuse]
 
 MOUNTS = {"new": (True, "rw"), "new-back": (True, "writeback"), "old": (False, "rw"), "old-back": (False, "writeback")}
 """Each mount is of the new release or of the old one, and has an option.  Its client has the same name."""
 
 
+@pytest.mark.full
 def test_from_the_previous_release_to_this_one(previous, tmp_path):
     roll(previous, THIS, tmp_path, resizes=True)
 

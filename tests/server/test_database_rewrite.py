@@ -120,6 +120,7 @@ def commit_while_rewriting(directory: Path, durability: str, report=lambda _: No
     rows.close()
 
 
+@pytest.mark.full
 @either_durability
 def test_killed_at_every_step_nothing_is_lost(tmp_path, durability):
     origin, data = tmp_path / "origin", tmp_path / "data"

@@ -40,6 +40,7 @@ def test_a_query_asks_by_name_however_many_rounds_it_has_taken() -> None:
     _clean([Plan(21438, 1, mode="liveness", workload="burials")])
 
 
+@pytest.mark.long
 def test_many_seeds_walk_every_path() -> None:
     plans = [_plan(seed) for seed in range(1000, 1060)]
     plans += [_plan(seed, b=b, t=t) for b, t in ((1, 2), (2, 2), (3, 3)) for seed in range(1000, 1006)]
@@ -56,6 +57,7 @@ def _first_violation(name: str, why: str) -> tuple[str, str] | None:
     return next(((name, violation) for violation in violations if violation.startswith(why)), None)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "why"),
     [

@@ -22,6 +22,9 @@ from tests.simulation.runner import WORKLOADS, Outcome, Workers, complaint, run
 from tests.simulation.tally import LIES, Tally
 from tests.simulation.world import Plan
 
+pytestmark = pytest.mark.long
+
+
 ROOT = Path(__file__).parents[2]
 
 

@@ -11,6 +11,7 @@ from tests.simulation.tally import PATHS, Tally
 from tests.simulation.world import Plan
 
 
+@pytest.mark.full
 def test_delegations_keep_their_promises() -> None:
     plans = [Plan(seed, b, workload="delegations") for b, seeds in ((1, 68), (2, 8), (3, 4)) for seed in range(seeds)]
     tally = Tally()
@@ -33,6 +34,7 @@ def _first_violation(name: str) -> tuple[str, str] | None:
     return next(((name, violation) for violation in violations if violation and "\n  File " not in violation), None)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "name",
     [

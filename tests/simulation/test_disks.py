@@ -16,6 +16,8 @@ from tests.simulation.runner import Workers, complaint, run
 from tests.simulation.tally import OF_THE_PAST, PATHS, Tally
 from tests.simulation.world import Plan, World
 
+pytestmark = pytest.mark.full
+
 
 def test_lost_disks_cost_nothing() -> None:
     plans = [Plan(seed, mode=mode, workload="disks") for seed in range(1000, 1014) for mode in MODES]

@@ -10,11 +10,14 @@ from tests.simulation.runner import Workers, complaint, run
 from tests.simulation.tally import PATHS, Tally
 from tests.simulation.world import Plan
 
+pytestmark = pytest.mark.long
+
 
 def _plan(seed: int, b: int = 1) -> Plan:
     return Plan(seed, b, mode=("safety", "liveness")[seed % 2], workload="locks")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("seed", "b"), [(0, 1), (32, 1), (39, 1), (3, 1), (2, 1), (5, 2), (1, 3)])
 def test_a_few_seeds(seed: int, b: int) -> None:
     """Between them these seeds suspend a holder, kill one that has a journal, and remove a lock file."""

@@ -22,10 +22,12 @@ def test_a_few_seeds_break_no_rule() -> None:
     assert [path for path in ("moments in a hold", "repairs by the mirror") if not total[path]] == []
 
 
+@pytest.mark.full
 def test_one_seed_is_one_run() -> None:
     assert run(plan_of(5)) == run(plan_of(5))
 
 
+@pytest.mark.long
 def test_many_seeds_walk_every_path() -> None:
     total = _clean(map(plan_of, range(400)), jobs=2).total
     assert [path for path in PATHS["mirrors"] if not total[path]] == []
@@ -37,6 +39,7 @@ def _first_violation(name: str, why: str) -> tuple[str, str] | None:
     return next(((name, violation) for violation in violations if violation.startswith(why)), None)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "why"),
     [

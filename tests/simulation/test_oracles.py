@@ -288,6 +288,7 @@ def test_the_judge_agrees_with_the_code_that_it_judges() -> None:
 # ---- and seeds see it
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("mutant", "why"),
     [

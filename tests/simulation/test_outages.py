@@ -44,6 +44,7 @@ def test_a_seed_repeats_itself() -> None:
     assert run(_plan(1)) == run(_plan(1))
 
 
+@pytest.mark.full
 def test_many_seeds_walk_every_path() -> None:
     plans = [_plan(seed, b, t) for b, t, seeds in ((1, None, 60), (1, 2, 30), (2, None, 6)) for seed in range(seeds)]
     tally = _clean(plans, len(os.sched_getaffinity(0)))
@@ -103,6 +104,7 @@ def _first_violation(breaks: Callable[[], None], t: int | None, kind: str, detai
     return next(((kind, found) for found in violations if found.startswith(kind) and detail in found), None)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("breaks", "t", "kind", "detail"),
     [

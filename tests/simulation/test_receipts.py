@@ -9,6 +9,8 @@ from tests.simulation.runner import complaint, run
 from tests.simulation.tally import PATHS, Tally
 from tests.simulation.world import Plan
 
+pytestmark = pytest.mark.full
+
 
 def test_repeated_calls_take_effect_once() -> None:
     tally = Tally(run(Plan(seed, mode=mode, workload="receipts")) for seed in range(6) for mode in MODES)

@@ -1,11 +1,15 @@
 """The simulator takes the steps of a resize by itself.  The command must seal the old servers just as it does."""
 
+import pytest
+
 from qunfs import cluster
 from qunfs.admin.resize import ResizeRun
 from qunfs.cluster.resize_gate import ResizeGate
 from qunfs.net.tls import Peer
 from qunfs.resize.objects import ObjectMover
 from tests.resize.test_command import killed_when, running
+
+pytestmark = pytest.mark.long
 
 
 def test_a_server_that_the_last_passes_have_heard_admits_no_client(tmp_path, monkeypatch) -> None:

@@ -40,6 +40,7 @@ def test_one_seed_is_one_run_although_trio_shuffles_its_tasks() -> None:
     assert first == second
 
 
+@pytest.mark.long
 def test_two_thousand_seeds_walk_every_path() -> None:
     """Two jobs are new interpreters, which run compiled code."""
     recursive = [Plan(seed, levels=((0, 1), (0, 1)), workload="resizes") for seed in range(2)]
@@ -53,6 +54,7 @@ def _first_violation(name: str, why: str) -> tuple[str, str] | None:
     return next(((name, violation) for violation in violations if violation.startswith(why)), None)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("name", "why"),
     [

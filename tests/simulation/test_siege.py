@@ -7,6 +7,9 @@ from tests.simulation.runner import Workers, complaint, options, run
 from tests.simulation.shares import shares
 from tests.simulation.world import Plan
 
+pytestmark = pytest.mark.long
+
+
 SIEGES = [
     Plan(1, workload="siege"),
     Plan(0, malevolent=0, workload="siege"),
@@ -72,6 +75,7 @@ def test_one_seed_is_one_siege(monkeypatch: pytest.MonkeyPatch) -> None:
     assert trace() == trace()
 
 
+@pytest.mark.full
 def test_correct_clients_beside_five_that_fight_for_one_object_keep_a_tenth() -> None:
     [share] = shares(1, (5,), seconds=6.0)
     assert share >= 0.1

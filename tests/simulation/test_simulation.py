@@ -74,6 +74,8 @@ def test_a_few_seeds(workers: Workers, mode: str) -> None:
     _sound(workers, [*plans, *(Plan(seed, 1, None, mode, workload="files") for seed in range(2000, 2002))])
 
 
+@pytest.mark.full(cases=["b=1,t=2"])
+@pytest.mark.long
 @pytest.mark.parametrize(("b", "t", "seeds"), SAFETY)
 def test_safety(workers: Workers, b: int, t: int | None, seeds: range) -> None:
     """Arbitrary faults; and clients find out who lies."""
@@ -84,6 +86,8 @@ def test_safety(workers: Workers, b: int, t: int | None, seeds: range) -> None:
     assert [found for found in FOUND_OUT if not tally.total[found]] == [], "no run saw these"
 
 
+@pytest.mark.full(cases=["b=1,t=2"])
+@pytest.mark.long
 @pytest.mark.parametrize(("b", "t", "seeds"), LIVENESS)
 def test_liveness(workers: Workers, b: int, t: int | None, seeds: range) -> None:
     """Faults stop, t servers stay faulty, b of them lying: a correct client alone gets everything done."""
@@ -91,6 +95,8 @@ def test_liveness(workers: Workers, b: int, t: int | None, seeds: range) -> None
     assert not tally.never(), "no run saw these"
 
 
+@pytest.mark.long(cases=["b=1"])
+@pytest.mark.full
 @pytest.mark.parametrize(("b", "t", "safety", "liveness"), FILES)
 def test_files(workers: Workers, b: int, t: int | None, safety: range, liveness: range) -> None:
     """Both, with clients that run procedures of the metadata service: a serial order of them explains all answers."""
@@ -145,6 +151,7 @@ def test_what_no_order_explains_is_caught() -> None:
         world.journal.finish()
 
 
+@pytest.mark.full
 def test_one_seed_is_one_run_whatever_the_hashes() -> None:
     """The same trace in processes that hash strings and bytes differently."""
 

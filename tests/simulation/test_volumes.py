@@ -13,6 +13,9 @@ from tests.simulation.test_resizes import _clean
 from tests.simulation.volumes_oracles import VolumeOracles
 from tests.simulation.world import Plan
 
+pytestmark = pytest.mark.full
+
+
 FAULTS = (*[(1, None)] * 13, (1, 2), (2, None))
 """The values of b and t.  Small clusters come more often, because they cost less."""
 
@@ -21,6 +24,7 @@ def plan_of(seed: int) -> Plan:
     return Plan(seed, *FAULTS[seed % len(FAULTS)], MODES[seed % 4 == 3], workload="volumes")
 
 
+@pytest.mark.quick
 def test_a_few_seeds_break_no_rule() -> None:
     total = _clean(map(plan_of, range(3))).total
     assert [path for path in ("dir updates refused", "queries refused", "updates inside") if not total[path]] == []
@@ -35,6 +39,7 @@ def test_tens_of_seeds_walk_every_path() -> None:
     assert [path for path in PATHS["volumes"] if not total[path]] == []
 
 
+@pytest.mark.long
 def test_a_thousand_seeds_break_no_rule() -> None:
     assert _clean(map(plan_of, range(1000)), jobs=2).vain("volumes") == []
 

@@ -14,6 +14,9 @@ from tests.snapshots.test_exact import below, without_kept
 from tests.snapshots.test_volumes import restore
 from tests.upkeep.house import User
 
+pytestmark = pytest.mark.full
+
+
 STRANGER = Credentials(3000, 3000)
 OTHER = "u::rw u:3000:rwx g::rwx m::rwx o::rwx"
 

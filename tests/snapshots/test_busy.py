@@ -19,6 +19,9 @@ from tests.snapshots.test_running import mounted, up
 from tests.support.clusters import ASYNC
 from tests.support.programs import eventually
 
+pytestmark = pytest.mark.full
+
+
 ACCOUNTS, BALANCE = 40, 100
 LIAR, LIES = 2, ("stale", "wrong-answers")
 
@@ -67,6 +70,7 @@ def check(top: Path, scratch: Path) -> list[int]:
         return [int(git(top / "repo", "log", "-1", "--format=%s")), db.execute("SELECT count FROM done").fetchone()[0]]
 
 
+@pytest.mark.long(cases=["50"])
 @pytest.mark.skipif(shutil.which("git") is None, reason="git is not installed")
 @pytest.mark.parametrize("count", [2, 50])
 def test_git_and_sqlite_survive_each_snapshot(tmp_path: Path, count: int) -> None:

@@ -4,6 +4,7 @@ import os
 import re
 import shutil
 
+import pytest
 import trio
 
 from qunfs import cluster
@@ -22,6 +23,8 @@ from tests.snapshots.site import LARGE, remove_all, running
 from tests.snapshots.test_running import in_the_foreground, mounted, seen, up
 from tests.support.programs import eventually, said, skip_without_fuse
 from tests.upkeep.house import User
+
+pytestmark = pytest.mark.full
 
 
 def problems(made):

@@ -13,6 +13,8 @@ from tests.snapshots.site import Site, destroy, remove_all
 from tests.snapshots.test_restoring import ransom
 from tests.upkeep.house import User
 
+pytestmark = pytest.mark.full
+
 
 def exact(site: Site, path: str, *more: str) -> dict:
     return site.json("snapshot restore", "latest", path, "--exact", *more)
@@ -144,6 +146,7 @@ def test_a_failed_swap_leaves_only_a_draft_which_nobody_may_add_to(small: Site, 
     assert "move it away" in small.text("snapshot restore", "latest", "/d", "--exact", code=1)
 
 
+@pytest.mark.long(cases=["every-update"])
 @pytest.mark.parametrize("step", [(MetadataService, "rename"), (QuClient, "update")], ids=["renames", "every-update"])
 def test_an_interrupted_restore_loses_nothing_and_can_be_repeated(small: Site, monkeypatch, step: tuple) -> None:
     async def fill(user: User, name: bytes) -> None:

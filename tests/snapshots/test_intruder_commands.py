@@ -26,6 +26,9 @@ from qunfs.snapshots.tree_diff import SubtreeCopy, follow
 from tests.snapshots.intruder import Forger, Table, attributes, directory, some_id
 from tests.upkeep.house import House, User
 
+pytestmark = pytest.mark.full
+
+
 FILE, SUB = some_id(1), some_id(2, is_dir=True)
 REG, DIR, LNK = ftype3.NF3REG, ftype3.NF3DIR, ftype3.NF3LNK
 SOUND: Table = directory(ROOT, {b"f": FILE, b"sub": SUB}) | directory(SUB, {}) | {(FILE, b"a"): attributes(REG)}

@@ -44,6 +44,9 @@ from tests.snapshots.intruder import (
     some_id,
 )
 
+pytestmark = pytest.mark.full
+
+
 ROWS = 32
 OWN_ROWS = ROWS * scrubbing.OWN_ROWS // messages.ROWS_MAX
 SCRUB_ROWS = ROWS // 2 - OWN_ROWS

@@ -14,6 +14,8 @@ from tests.snapshots.site import Site, destroy, remove_all, running
 from tests.support.programs import stopped
 from tests.upkeep.house import User, total
 
+pytestmark = pytest.mark.full
+
 
 class Killed(BaseException):
     """This ends a command where it is, with no clean-up that talks to a server."""

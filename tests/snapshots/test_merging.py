@@ -15,6 +15,8 @@ from tests.snapshots.test_restoring import changes
 from tests.support.programs import PATIENCE_S, QUNFS
 from tests.upkeep.house import User
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def diverged(small: Site) -> Site:

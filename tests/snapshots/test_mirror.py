@@ -29,6 +29,9 @@ from tests.dump.conftest import quiet
 from tests.snapshots.intruder import DAY_S, UPKEEP, Servers
 from tests.snapshots.site import destroy, picture, plant, remove_all
 
+pytestmark = pytest.mark.full
+
+
 FILES = 24
 
 

@@ -19,6 +19,8 @@ from tests.snapshots.site import Site, destroy, remove_all, running
 from tests.support.programs import said
 from tests.upkeep.house import User, said_here, total
 
+pytestmark = pytest.mark.full
+
 
 async def stored(user: User) -> int:
     return (await user.blocks.usage(0)).blocks
@@ -41,6 +43,7 @@ def changes(site: Site, *words: str) -> dict:
     return {one["path"]: one["what"] or one["change"] for one in site.json("snapshot diff", *words)["changes"]}
 
 
+@pytest.mark.quick
 @pytest.mark.usefixtures("patient_clients")
 def test_a_tree_comes_back_with_all_that_it_had_and_no_new_block(site: Site) -> None:
     before = site.planted()

@@ -12,6 +12,8 @@ from tests.snapshots.site import Site
 from tests.snapshots.test_running import mounted
 from tests.support.programs import needs
 
+pytestmark = pytest.mark.full
+
 
 def git(where: Path, *words: str) -> str:
     who = ("-c", "user.name=A", "-c", "user.email=a@example.org")
@@ -34,6 +36,7 @@ def commits_and_rows(where: Path) -> tuple[int, int]:
         return int(git(where, "rev-list", "--count", "HEAD")), database.execute("select count(*) from t").fetchone()[0]
 
 
+@pytest.mark.long(cases=["root"])
 @needs("git")
 @pytest.mark.parametrize(("options", "name"), [((), ""), (("-o", "writeback"), "app")], ids=["root", "writeback"])
 def test_git_and_sqlite_accept_both_trees(small: Site, tmp_path: Path, options: tuple, name: str) -> None:

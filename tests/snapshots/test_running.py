@@ -32,6 +32,9 @@ from tests.support.programs import QUNFS, done, eventually, qunfs, said, skip_wi
 from tests.upkeep.house import User, total
 from tests.watching.prometheus import address_in, get
 
+pytestmark = pytest.mark.full
+
+
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as other users and mount small disks")
 
 

@@ -19,6 +19,8 @@ from tests.snapshots.site import Site, remove_all, running
 from tests.snapshots.test_exact import add_link, below, without_kept
 from tests.upkeep.house import User, said_here
 
+pytestmark = pytest.mark.full
+
 
 async def make_volume(user: User, path: str) -> int:
     obj = ROOT

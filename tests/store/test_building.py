@@ -16,6 +16,9 @@ from qunfs.protocol.store.versions import VersionStore
 from tests.store.test_model import GENESIS, OBJECTS, STATE, StoreMachine, differences, net, objects
 from tests.support.records import method_at, timestamp
 
+pytestmark = pytest.mark.full
+
+
 OBJ = 7
 STATES = ({b"a": b"1", b"b": b"2"}, {b"a": b"3"}, {b"c": b"4", b"d": b"5"}, {b"a": b"6", b"z": b"7"})
 

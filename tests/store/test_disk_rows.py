@@ -139,6 +139,7 @@ def killed_at(
     return status != 0, reported[-1] if reported else 0
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("durability", ["sync", "async"])
 def test_killed_at_every_step_nothing_reported_is_lost(tmp_path, durability):
     point, was_killed = 0, True
@@ -158,6 +159,7 @@ def test_killed_at_every_step_nothing_reported_is_lost(tmp_path, durability):
     assert point > 80
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("durability", ["sync", "async"])
 def test_killed_at_every_step_of_a_recovery(tmp_path, durability):
     origin = tmp_path / "origin"

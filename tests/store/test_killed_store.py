@@ -14,7 +14,7 @@ from qunfs.server.disk_rows import DiskRows
 from tests.store.test_disk_rows import killed_at
 from tests.support.records import history_of, method_at, timestamp
 
-pytestmark = pytest.mark.pure  # steps of the log are replaced, which compiled code does not see
+pytestmark = [pytest.mark.full, pytest.mark.pure]  # steps of the log are replaced, which compiled code does not see
 
 HOT, OBJECTS = 1, 10
 COMMITS = 12

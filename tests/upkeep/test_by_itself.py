@@ -29,6 +29,9 @@ from tests.support.programs import QUNFS, done, eventually, qunfs
 from tests.upkeep.house import DATA, House, User, deleted
 from tests.watching.prometheus import address_in, get
 
+pytestmark = pytest.mark.long
+
+
 DAY = 86400
 
 
@@ -116,6 +119,7 @@ def test_a_period_outlasts_a_restart_and_upkeep_does_not_outlast_its_cluster(sma
     assert processes.wait_gone([pid], 120) == []
 
 
+@pytest.mark.full
 def test_of_two_machines_one_runs_and_the_other_takes_over_from_the_dead(
     shared: House, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -141,6 +145,7 @@ def test_of_two_machines_one_runs_and_the_other_takes_over_from_the_dead(
     assert won[2:] == [False, True]
 
 
+@pytest.mark.full
 def test_a_failure_is_told_to_all_and_a_run_by_hand_ends_it(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
     house.do(User.create, b"first")
 
@@ -165,6 +170,7 @@ async def no_sense(*_: object) -> list[None]:
     return [None]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("name", "value"), [("SUPERUSER", Credentials(1000, 1000)), ("replies", no_sense)], ids=["refused", "senseless"]
 )

@@ -19,7 +19,10 @@ from qunfs.upkeep import server_group
 from qunfs.upkeep.reference_scan import ReferenceScan
 from tests.upkeep.house import AT_ONCE, DATA, House, User, deleted, total
 
+pytestmark = pytest.mark.full
 
+
+@pytest.mark.quick
 @pytest.mark.usefixtures("patient_clients")
 def test_garbage_goes_after_the_grace_and_nothing_else_does(house: House) -> None:
     house.do(User.write, b"file", DATA + b"old")

@@ -30,6 +30,8 @@ from qunfs.upkeep.server_group import PATIENCE_S, BlockServerGroup
 from tests.blocks.small_disk import run_on_a_small_disk
 from tests.upkeep.house import AT_ONCE, DATA, House, User, deleted, total
 
+pytestmark = pytest.mark.long
+
 
 def cut_off(core: QuClient, servers: list[int]) -> None:
     """Nothing that the client sends reaches these any more."""

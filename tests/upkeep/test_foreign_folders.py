@@ -4,9 +4,13 @@ import os
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from qunfs import cluster
 from qunfs.vfs.store_ownership import open_folder
 from tests.upkeep.house import House, User
+
+pytestmark = pytest.mark.full
 
 
 def test_neither_push_nor_repair_touches_it(house: House, tmp_path: Path) -> None:

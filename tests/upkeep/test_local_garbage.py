@@ -14,6 +14,8 @@ from tests.support.clusters import running
 from tests.support.programs import done, eventually
 from tests.upkeep.house import House, User
 
+pytestmark = pytest.mark.full
+
 
 def test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file(
     house: House, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
@@ -38,6 +40,7 @@ def test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file(
         store.close()
 
 
+@pytest.mark.long
 def test_a_mount_does_it_by_itself(tmp_path: Path) -> None:
     one, two = tmp_path / "one", tmp_path / "two"
     with running(tmp_path / "c", b=0, times=parse_times("gc_every=1s,gc_grace=1s")) as made:

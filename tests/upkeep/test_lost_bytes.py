@@ -16,6 +16,9 @@ from qunfs.upkeep.schedule import JobRecord
 from tests.upkeep.house import House, User
 from tests.upkeep.test_by_itself import DAY, record_of
 
+pytestmark = pytest.mark.full
+
+
 NOTES = {
     "io-error": nfsstat3.NFS3ERR_IO,
     "killed-mount": CUT_SHORT,

@@ -18,6 +18,9 @@ from qunfs.host import processes
 from tests.support.programs import QUNFS, eventually
 from tests.upkeep.house import House, User, total
 
+pytestmark = pytest.mark.long
+
+
 TEXT = b"for clients only, " * 40_000
 Machines = dict[str, House]
 

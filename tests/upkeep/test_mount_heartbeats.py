@@ -11,6 +11,9 @@ from qunfs.host.mounts import MountRecord
 from qunfs.upkeep import mount_heartbeats, notices
 from tests.upkeep.house import House, User
 
+pytestmark = pytest.mark.full
+
+
 RECORD = MountRecord(1, "/m", "client-2", "", "", 5.0)
 
 

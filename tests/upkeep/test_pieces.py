@@ -3,12 +3,16 @@
 import random
 from pathlib import Path
 
+import pytest
+
 from qunfs import cluster
 from qunfs.bench.system import temporary_replicas
 from qunfs.blocks import tree
 from qunfs.blocks.draft import ContentsVersion, FileDraft
 from qunfs.blocks.names import BLOCK_BYTES
 from tests.upkeep.house import House, User, said_here, total
+
+pytestmark = pytest.mark.long
 
 
 async def write_in_pieces(user: User) -> tuple[dict[bytes, bytes], ContentsVersion]:

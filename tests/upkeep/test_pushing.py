@@ -19,6 +19,9 @@ from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.vfs.content_store import ContentStore, mark, mark_cut, unmark
 from tests.upkeep.house import House, User
 
+pytestmark = pytest.mark.long
+
+
 DATA = os.urandom(3 * BLOCK_BYTES + 7)
 FAR = 1 << 36
 MTIME = 1_000_000_007

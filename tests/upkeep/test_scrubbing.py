@@ -9,6 +9,9 @@ from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.placing import preference
 from tests.upkeep.house import House, User, said_here, total
 
+pytestmark = pytest.mark.long
+
+
 DATA = os.urandom(3 * BLOCK_BYTES)
 
 
@@ -17,6 +20,7 @@ def written(house: House) -> int:
     return preference(house.do(User.write, b"file", DATA).root[1:], house.cluster.n)[0]
 
 
+@pytest.mark.full
 def test_an_emptied_server_is_filled(house: House) -> None:
     server = written(house)
     house.json("contents scrub")

@@ -24,6 +24,9 @@ from qunfs.upkeep.scrubbing import Scrub
 from tests.support.programs import eventually
 from tests.upkeep.house import DATA, House, User, deleted
 
+pytestmark = pytest.mark.full
+
+
 GRACE_S = 2
 
 
@@ -69,6 +72,7 @@ def test_gc_by_hand_goes_by_the_clusters_grace(hasty: House) -> None:
     assert hasty.json("contents gc", "--dry-run", "--grace", "24h")["grace_s"] == 86400
 
 
+@pytest.mark.long
 def test_two_collectors_and_a_scrub_at_once_take_nothing_from_a_writer(hasty: House) -> None:
     """Contents come round again, so that blocks are stored anew while they are marked or being deleted."""
     over, counts = threading.Event(), []

@@ -20,6 +20,9 @@ from qunfs.upkeep.shortage import Shortage, shortage_of
 from tests.upkeep.house import User
 from tests.upkeep.test_by_itself import record_of
 
+pytestmark = pytest.mark.full
+
+
 GIB = 1 << 30
 
 

@@ -150,6 +150,7 @@ def test_a_disk_that_fails_costs_one_warning(tmp_path, caplog):
     assert len(caplog.records) == 1
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("options", ["", "writeback"])
 def test_a_script_that_goes_on_through_the_next_mount(options):
     skip_without_fuse()

@@ -10,6 +10,9 @@ import pytest
 
 from tests.watching.prometheus import MONITORING, PROGRAMS
 
+pytestmark = pytest.mark.long
+
+
 RULES = MONITORING / "alerts.yml"
 OF_REPLICAS = {
     "up": "1",

@@ -23,6 +23,9 @@ from qunfs.server.store import open_store
 from tests.support.cuts import deafen, hear
 from tests.watching.tools import PATIENCE_S, fits, here, told
 
+pytestmark = pytest.mark.long
+
+
 Answers = dict[int, dict[str, Any] | None]
 
 

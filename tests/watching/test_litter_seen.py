@@ -2,6 +2,7 @@
 
 import re
 
+import pytest
 import trio
 
 from qunfs import cluster
@@ -10,6 +11,9 @@ from qunfs.host import processes
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
 from tests.watching.prometheus import address_in, get
 from tests.watching.tools import ASYNC, fits, here, told
+
+pytestmark = pytest.mark.full
+
 
 IDS = 520
 

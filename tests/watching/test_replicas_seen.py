@@ -30,6 +30,9 @@ from qunfs.protocol.model.quorum import threshold
 from tests.support.programs import QUNFS, eventually, stopped
 from tests.watching.tools import ASYNC, fits, here, restart, restart_with_a_wrong_clock, told
 
+pytestmark = pytest.mark.long
+
+
 ROOT_USER = Credentials(0, 0)
 
 

@@ -30,7 +30,7 @@ from tests.support.programs import QUNFS, eventually, needs_fuse, stopped
 from tests.watching.prometheus import MONITORING, PROGRAMS, address_in, get, scraping
 from tests.watching.tools import ASYNC, PATIENCE_S, fits, here, restart, restart_with_a_wrong_clock, told
 
-pytestmark = needs_fuse
+pytestmark = [pytest.mark.long, needs_fuse]
 
 
 @pytest.fixture(scope="module")

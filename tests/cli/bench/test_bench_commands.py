@@ -19,6 +19,9 @@ from qunfs.bench.workloads.work.steps import NAMES
 from qunfs.host import mounts
 from tests.support.programs import needs_fuse
 
+pytestmark = pytest.mark.long
+
+
 PATIENCE_S = 300.0
 """When a test gives up; nothing here is expected to take a tenth of it."""
 
@@ -56,6 +59,7 @@ def result(*words: object, **options: Any) -> dict[str, Any]:
     return made
 
 
+@pytest.mark.quick
 def test_counter_prints_one_document(place: Path) -> None:
     words = ("counter", "--faults", "1", "--clients", "1", *QUICK, "--repeat", "2", "--in", place)
     made = result(*words, module="tests.support.counted_runs", cwd=Path(__file__).parents[3])

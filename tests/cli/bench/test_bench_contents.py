@@ -16,6 +16,9 @@ from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import needs_fuse
 
+pytestmark = pytest.mark.long
+
+
 TINY = ("-b", "0", "--files=5", "--transactions=10", "--file-mib=2", "--stream-mib=10", "--repeat=1")
 
 

@@ -17,6 +17,9 @@ from tests.deploy.site import private_site
 from tests.support import long_line
 from tests.support.programs import needs_fuse
 
+pytestmark = pytest.mark.long
+
+
 SMALL = "--cluster /srv/c --in /srv/tmp --attempts 1"
 POSTMARK = f"qunfs bench postmark {SMALL} --files 5 --transactions 10"
 

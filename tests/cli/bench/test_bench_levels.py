@@ -18,6 +18,8 @@ from tests.cli.bench.test_bench_commands import bench, result
 from tests.cli.bench.test_bench_commands import place as place
 from tests.support.programs import needs_fuse
 
+pytestmark = pytest.mark.long
+
 
 def by_fault(*words):
     return {one["fault"]: one for one in result(*words, "--attempts", 1)["results"] if one["b"] is not None}

@@ -19,6 +19,9 @@ from qunfs.host.processes import arguments_of
 from tests.nfsd import guest_image
 from tests.support.programs import needs_fuse
 
+pytestmark = pytest.mark.long
+
+
 PATIENCE_S = 300.0
 TINY = ("bench", "nfs-server", "-b", "0", "--files", "16", "--seconds", "0.2", "--warm-up", "0", "--attempts", "1")
 COMMAND = (sys.executable, "-m", "qunfs.cli.main", *TINY)

@@ -16,6 +16,9 @@ from tests.cli.bench.test_bench_commands import place as place
 from tests.cli.bench.test_bench_rivals import other as other
 from tests.support.programs import needs_fuse
 
+pytestmark = pytest.mark.long
+
+
 SMALL = ("work", "--reading", "--faults", "0", "--entries", "10", "--attempts", "1")
 
 

@@ -12,6 +12,9 @@ from qunfs.host import processes
 from tests.cli.bench.test_bench_commands import PATIENCE_S, bench, place, result
 from tests.support.programs import needs_fuse
 
+pytestmark = pytest.mark.long
+
+
 __all__ = ["place"]
 
 TINY = ("--files", "20", "--faults", "0", "--to", "1", "--transactions", "60")

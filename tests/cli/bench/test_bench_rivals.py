@@ -13,6 +13,9 @@ from tests.cli.bench.test_bench_commands import bench, result
 from tests.cli.bench.test_bench_commands import place as place
 from tests.support.programs import needs_fuse
 
+pytestmark = pytest.mark.long
+
+
 SMALL = ("--faults", 0, "--files", 5, "--transactions", 10, "--attempts", 1)
 
 

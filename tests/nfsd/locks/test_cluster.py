@@ -41,6 +41,9 @@ from tests.nfsd.on_tcp import held
 from tests.nfsd.rfc1813 import FILE_SYNC, GUARDED
 from tests.support.local_qu import LocalQu
 
+pytestmark = pytest.mark.full
+
+
 GRACE_S = 45
 POLL_S = 30
 """How often Linux asks again for a lock that it waits for."""

@@ -15,6 +15,9 @@ from tests.nfsd.locks.client import GRANTED, MOUNT, NFS, Client
 from tests.nfsd.locks.machine import machine_apart
 from tests.support.programs import QUNFS, eventually
 
+pytestmark = pytest.mark.long
+
+
 PROGRAMS = ("rpcbind", "rpc.statd", "sm-notify", "mount.nfs", "flock", "perl", "/etc/netconfig")
 LOCKD, STATD = 4045, 4046
 FILES = {
@@ -106,6 +109,7 @@ def kill(guest, pid: int) -> None:
     guest.run(f"kill {pid}; while [ -e /proc/{pid}/fd/0 ]; do sleep 0.1; done")
 
 
+@pytest.mark.full
 def test_a_lock_survives_a_server_restart_and_ends_with_a_client_reboot(machine):
     with machine.nfs(*SERVER, *EXPORTS) as first, contextlib.ExitStack() as stack:
         rival = rival_at(machine, first)

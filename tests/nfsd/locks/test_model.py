@@ -12,6 +12,9 @@ from tests.nfsd.locks.client import BLOCKED, DENIED, GRANTED
 from tests.nfsd.locks.model import FILES, FLOATING, World, soon
 from tests.nfsd.locks.test_cluster import cancelled_at_the_end, cluster
 
+pytestmark = pytest.mark.full
+
+
 __all__ = ["cluster"]
 
 GRACE_S = 10
@@ -91,6 +94,7 @@ async def test_random_events(world, seed):
     await play(world, seed)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [*range(8, 60), 221])
 async def test_many_more_random_events(world, seed):
     await play(world, seed)

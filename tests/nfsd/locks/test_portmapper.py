@@ -16,6 +16,9 @@ from tests.nfsd.locks.machine import machine_apart
 from tests.support.namespaces import with_own_mounts
 from tests.support.programs import eventually
 
+pytestmark = pytest.mark.long
+
+
 SERVED = {f"{what} 2049" for what in ("100003 3 tcp", "100005 3 tcp", "100021 4 tcp", "100024 1 tcp")}
 SERVED |= {"100021 4 udp 2049", "100024 1 udp 2049"}
 SECOND = ("--client", "client-2", "--listen", "127.0.0.1:2050")

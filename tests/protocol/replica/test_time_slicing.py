@@ -18,6 +18,9 @@ from qunfs.protocol.replica.time_slicing import SLOT_S, Turns
 from tests.protocol.contention import ELSEWHERE, FOUGHT_FOR, RIVAL, Rival, Site, Worker
 from tests.support.records import barrier_at, history_of
 
+pytestmark = pytest.mark.full
+
+
 A, B = 500, 501
 START = 1_700_000_000.0
 ROUND_S = 16 * SLOT_S
@@ -36,6 +39,7 @@ def _served(contenders: list[int], seconds: float) -> list[tuple[float, int]]:
     return served
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("contenders", [[1, 2], [1, 2, 3, 4, 5], [1, 50, 51, 52, 53, 54], list(range(1, 11))], ids=len)
 def test_everybody_has_an_equal_share(contenders: list[int]) -> None:
     served = _served(contenders, 120.0)
@@ -219,6 +223,7 @@ def test_whoever_has_the_turn_refuses_nothing() -> None:
 APART = (0.0, 1.3, -0.4, 2.0, 2.5, -2.5)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("strategy", ["barriers", "unfinished", "here_and_there", "methods", "losing", "everywhere"])
 def test_a_correct_client_has_its_share_beside_a_malevolent_one(strategy: str) -> None:
     """With clocks five seconds apart, a malevolent replica, and turns that have to be begun first."""

@@ -22,6 +22,9 @@ from qunfs.bench.workloads.attack.attacked_client import FILES, FirstOperationRe
 from qunfs.bench.workloads.attack.attacking import ATTACKS, NONE, USUAL, Attack, plan, shares
 from qunfs.bench.workloads.postmark.postmark_trace import Kind, endless
 
+pytestmark = pytest.mark.long
+
+
 PATIENCE_S = 100.0
 
 

@@ -1,0 +1,41 @@
+"""The quick, full and long tiers.  Each includes the ones before it.
+
+A test is quick unless it or its module has the mark ``full`` or ``long``.  The closest mark counts, and one such as
+``full(cases=["b=1"])`` applies only to the parametrized cases with those ids.
+"""
+
+from enum import IntEnum
+
+import pytest
+
+
+class Tier(IntEnum):
+    QUICK = 0
+    """Five minutes on two cores, including setup.  Its tests must pass under any timing."""
+    FULL = 1
+    """The tier that CI runs.  At most 45 minutes, including setup."""
+    LONG = 2
+    """All tests."""
+
+
+QUICK, FULL, LONG = Tier
+MARKS = {tier.name.lower(): tier for tier in Tier}
+CURRENT = "QUNFS_TEST_TIER"
+"""The environment variable that names the running test's tier."""
+
+
+def case_of(item: pytest.Item) -> str:
+    """Return the id of a parametrized case, or "" for a plain test."""
+    return item.name.partition("[")[2][:-1]
+
+
+def tier_of(item: pytest.Item) -> Tier:
+    """Return the first tier that runs a test."""
+    marks = [mark for mark in item.iter_markers() if mark.name in MARKS]
+    for_case = [mark for mark in marks if case_of(item) in mark.kwargs.get("cases", ())]
+    applying = for_case or [mark for mark in marks if not mark.kwargs]
+    return MARKS[applying[0].name] if applying else QUICK
+
+
+COLLECTED = pytest.StashKey[list[pytest.Item]]()
+"""Stash key for all collected tests, before any are deselected by tier."""
