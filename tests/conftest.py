@@ -16,6 +16,7 @@ import pytest
 import trio
 from hypothesis import HealthCheck, settings
 
+from tests.support.grouping import group_of
 from tests.support.tiers import COLLECTED, CURRENT, FULL, LONG, MARKS, QUICK, Tier, tier_of
 from tests.support.waiting_clock import WaitingClock
 
@@ -33,7 +34,7 @@ elif not qunfs.native.active():
 
 
 IN_PROCESS: Final = (
-    "tests/contents/",
+    "tests/system/contents/",
     "tests/dump/",
     "tests/fsck/",
     "tests/nfsd/",
@@ -56,8 +57,6 @@ TERMINAL_VARIABLES: Final = (
 )
 """Environment variables that change how rich and typer format their output."""
 
-SEPARATE: Final = ("tests/apps/test_cpython.py", "tests/cli/bench/test_bench_commands.py")
-"""Files with slow tests that share no state, so xdist may give each test to a different worker."""
 
 LONGEST: Final = (
     "tests/simulation/test_simulation.py",
@@ -65,25 +64,25 @@ LONGEST: Final = (
     "tests/fsck/test_cluster.py",
     "tests/nfsd/test_linux_",
     "tests/mutants/",
-    "tests/rolling/",
-    "tests/bench/test_liars_found_out.py",
+    "tests/compat/rolling/",
+    "tests/system/faults/test_liars_found_out.py",
     "posix mount",
     "posix replicated",
-    "tests/fuse/test_many_mounts.py",
-    "tests/faults/test_running.py",
-    "tests/cli/test_end_to_end.py",
-    "tests/cli/test_members.py",
+    "tests/fuse_client/test_many_mounts.py",
+    "tests/system/faults/test_running.py",
+    "tests/system/operations/test_end_to_end.py",
+    "tests/admin/test_membership_changes.py",
     "tests/deploy/",
-    "tests/packaging/test_installed.py",
-    "tests/contents/test_acceptance.py",
-    "tests/watching/",
+    "tests/system/packaging/test_installed.py",
+    "tests/system/contents/test_acceptance.py",
+    "tests/system/watching/",
     "tests/upkeep/",
-    "tests/apps/",
+    "tests/system/apps/",
     "tests/cli/bench/",
     "tests/bench/",
-    "tests/nfs/test_model.py",
+    "tests/nfs/test_service.py",
     "tests/protocol/test_straight_paths.py",
-    "tests/fuse/",
+    "tests/fuse_client/",
 )
 """Prefixes of the slowest test groups, in starting order.  The other groups are short and fill gaps at the end."""
 
@@ -122,16 +121,6 @@ def ports_of(worker: int, workers: int) -> str:
     size = (32768 - 20000) // shares
     first = 20000 + worker % shares * size
     return f"{first}-{first + size - 200}"  # Block servers listen about 100 ports higher.
-
-
-def group_of(nodeid: str) -> str:
-    """Return the test's xdist group.  A group runs serially in one worker, so its tests can share a cluster."""
-    file, _, test = nodeid.partition("::")
-    if file in SEPARATE:
-        return nodeid
-    if file.startswith("tests/posix/"):  # All tests that run on the same file system share it.
-        return next((f"posix {place}" for place in ("mount", "replicated") if f"[{place}" in test), "posix plain")
-    return "tests/upkeep/" if file.startswith("tests/upkeep/") else file  # The upkeep test files share one cluster.
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -50,7 +50,7 @@ def test_a_seed_has_the_same_trace_with_and_without(options: str) -> None:
 @needs_build
 @pytest.mark.parametrize("seed", ["1", "2"])
 def test_methods_make_the_same_of_any_argument_with_and_without(seed: str) -> None:
-    command = ["-m", "tests.objects.outcomes", seed, "20000"]
+    command = ["-m", "tests.support.method_outcomes", seed, "20000"]
     assert _run(command) == _run(command, QUNFS_PURE="1")
 
 
@@ -58,8 +58,9 @@ def test_methods_make_the_same_of_any_argument_with_and_without(seed: str) -> No
 @needs_build
 def test_compiled_code_passes_the_tests(tmp_path: Path) -> None:
     """Less those of the log and the database under a store, which replace parts of them."""
-    suites = [f"tests/{name}" for name in ("protocol", "objects", "nfs", "store", "net", "delegation")]
-    suites += [f"--ignore=tests/store/{name}.py" for name in ("test_disk_rows", "test_journal", "test_lmdb_rows")]
+    suites = [f"tests/{name}" for name in ("protocol", "objects", "nfs", "server", "net", "driver", "delegation")]
+    suites += ["--ignore=tests/protocol/adversaries"]
+    suites += [f"--ignore=tests/server/{name}.py" for name in ("test_disk_rows", "test_journal", "test_lmdb_rows")]
     options = ["-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path / 'base'}"]
     _run(["-m", "pytest", *options, *suites], QUNFS_TEST_COMPILED="1")
 

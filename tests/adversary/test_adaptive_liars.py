@@ -13,7 +13,7 @@ from qunfs.protocol.model.authenticator import column
 from qunfs.protocol.model.history import Kind, ReplicaHistory
 from qunfs.protocol.model.messages import QueryReply, Reply, Shown, Status, UpdateReply
 from qunfs.protocol.model.parsing import parse_reply_untrusted
-from tests.bench.in_memory import TARGET, WRITER, InMemory
+from tests.adversary.in_memory import TARGET, WRITER, InMemory
 
 LIAR = 0
 

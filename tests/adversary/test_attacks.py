@@ -8,7 +8,7 @@ from qunfs.adversary import attacks
 from qunfs.adversary.attacks import BURST, ITEMS, KINDS, OF_READERS, Attack
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.replica.state_machine import Origin
-from tests.bench.in_memory import READER, TARGET, WRITER, InMemory
+from tests.adversary.in_memory import READER, TARGET, WRITER, InMemory
 
 
 def begun(kind: str, client: int = WRITER) -> tuple[InMemory, Attack]:

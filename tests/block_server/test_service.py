@@ -12,7 +12,7 @@ from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore
 from qunfs.blocks.messages import GET, PUT, QUESTION, WATCH, Request, Status, Verb, pack_question
 from qunfs.net.tls import Peer
-from tests.blocks.samples import blocks_of
+from tests.support.block_samples import blocks_of
 
 
 @pytest.fixture

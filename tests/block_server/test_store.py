@@ -3,7 +3,6 @@
 import contextlib
 import errno
 import fcntl
-import itertools
 import os
 import random
 import sys
@@ -17,28 +16,9 @@ from qunfs.block_server.store import RECENT_MAX, BlockStore
 from qunfs.blocks.messages import Status
 from qunfs.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
 from qunfs.protocol.model.errors import StorageError
-from tests.blocks.samples import IDENTITY, SEEDS, blocks_of
-from tests.blocks.small_disk import run_on_a_small_disk
-
-now = itertools.count(100).__next__
-
-
-def opened(directory: Path, old: BlockStore | None = None) -> BlockStore:
-    if old is not None:
-        old.close()
-    return BlockStore(directory, IDENTITY, clock=now)
-
-
-def fill(store: BlockStore, blocks: dict[bytes, bytes]) -> list[bytes]:
-    assert {store.put(name, block, 1) for name, block in blocks.items()} == {Status.OK}
-    store.commit()
-    return list(blocks)
-
-
-def spoil(directory: Path, at: int) -> None:
-    with (directory / "00000000.segment").open("r+b") as file:
-        file.seek(at)
-        file.write(b"rotten")
+from tests.block_server.stores import fill, now, opened, spoil
+from tests.support.block_samples import IDENTITY, SEEDS, blocks_of
+from tests.support.small_disk import run_on_a_small_disk
 
 
 @pytest.mark.parametrize("seed", SEEDS)

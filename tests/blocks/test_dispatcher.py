@@ -2,108 +2,25 @@
 
 import contextlib
 import errno
-import heapq
-import itertools
 import random
 from collections import Counter
 
 import pytest
 
 from qunfs.blocks import messages
-from qunfs.blocks.dispatcher import Dispatcher
-from qunfs.blocks.messages import GET, PUT, QUESTION, Status, Usage
+from qunfs.blocks.messages import GET, PUT, Status, Usage
 from qunfs.blocks.placing import believed_denial, believed_refusal, preference, usable_room
 from qunfs.blocks.request_queue import WINDOW, BlockJob
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.quorum import threshold
-from tests.blocks.samples import SEEDS, blocks_of
-
-LIES = ["wrong", "none", "silent", "drip", "full", "forbids", "noise", "hangs up"]
-WAITS = "waits"
-
-
-class World:
-    def __init__(self, seed=0, b=1, t=1):
-        self.rng, self.quorums = random.Random(seed), threshold(b, t)
-        self.client, self.now, self.servers = Dispatcher(self.quorums), 1000.0, range(self.quorums.n)
-        self.stores, self.faults, self.requests = [{} for _ in self.servers], {}, Counter()
-        self.events, self.numbers, self.busy_until = [], itertools.count(), Counter()
-        for server in self.servers:
-            self.client.connected(server, self.now)
-
-    def put(self, blocks):
-        return self.run(
-            [BlockJob(PUT, name, block, preference(name, self.quorums.n)) for name, block in blocks.items()]
-        )
-
-    def get(self, names):
-        return self.run([BlockJob(GET, name, b"", preference(name, self.quorums.n)) for name in names])
-
-    def run(self, jobs):
-        ticket, end = self.client.submit(jobs, self.now), self.now + 60
-        while not (done := self.client.take_output()[1]):
-            if self.now > end:
-                self.client.cancel(ticket, self.now)
-                return WAITS
-            self.step()
-        (completion,) = done
-        return getattr(completion.result, "errno", completion.result)
-
-    def step(self):
-        for server in list(self.client.sending):
-            while request := self.client.next_request(server):
-                self.serve(server, messages.parse_request_untrusted(b"".join(request)))
-        if not self.events or self.events[0][0] > self.client.next_tick():
-            self.now = max(self.now, self.client.next_tick())
-            self.client.tick(self.now)
-            return
-        self.now, _, server, reply = heapq.heappop(self.events)
-        if reply is None:
-            self.client.connected(server, self.now)
-            return
-        try:
-            self.client.receive(server, reply, self.now)
-        except MalformedMessage:
-            assert server in self.faults
-            self.client.disconnected(server, self.now)
-            others = [event for event in self.events if event[2] != server]
-            self.events = sorted([*others, (self.now + 0.1, next(self.numbers), server, None)])
-
-    def serve(self, server, request):
-        self.requests[server, request.kind] += 1
-        fault = self.faults.get(server)
-        fault = self.rng.choice(LIES) if fault == "any" else fault
-        status, body = self.answer(self.stores[server], fault, request)
-        noise = bytes(self.rng.choices(range(4), k=self.rng.randrange(6)))
-        reply = {"noise": noise, "hangs up": b""}.get(fault, bytes((request.kind, status)) + body)
-        delay_s = {"drip": 0.15, "hangs up": 0.15, "slow": 1.5}.get(fault, self.rng.uniform(0.0001, 0.001))
-        if fault != "silent":
-            self.busy_until[server] = max(self.now, self.busy_until[server]) + delay_s
-            heapq.heappush(self.events, (self.busy_until[server], next(self.numbers), server, reply))
-
-    def answer(self, store, fault, request):
-        if request.kind == QUESTION or fault == "forbids":
-            return Status.FORBIDDEN, b""
-        if fault == "disk":
-            return Status.DISK_FAILED, b""
-        (name,) = request.names
-        if request.kind == GET:
-            block = b"wrong" if fault == "wrong" else None if fault == "none" else store.get(name)
-            return (Status.MISSING, b"") if block is None else (Status.OK, block)
-        if fault == "full":
-            return Status.FULL, b""
-        if fault != "none":
-            store[name] = bytes(request.block)
-        return Status.OK, b""
-
-    def holders(self, name):
-        return {server for server in self.servers if name in self.stores[server]}
+from tests.support.block_dispatch import LIES, WAITS, SimulatedDispatch
+from tests.support.block_samples import SEEDS, blocks_of
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("b", "t"), [(0, 0), (0, 1), (1, 1), (1, 2), (2, 2), (3, 4)])
 def test_faulty_servers_cause_no_error_and_no_loss(seed, b, t):
-    world, stored = World(seed, b, t), {}
+    world, stored = SimulatedDispatch(seed, b, t), {}
     faulty = world.rng.sample(world.servers, t)
     for turn in range(20):
         world.faults |= {server: world.rng.choice([*LIES, "any", None]) for server in faulty[:b]}
@@ -120,7 +37,7 @@ def test_faulty_servers_cause_no_error_and_no_loss(seed, b, t):
 
 @pytest.mark.parametrize("lie", LIES)
 def test_a_liar_costs_no_wait_per_block(lie):
-    world = World()
+    world = SimulatedDispatch()
     world.faults[2], began = lie, world.now
     for name, block in blocks_of(0, 500, 20).items():
         assert world.put({name: block}) == [None]
@@ -129,7 +46,7 @@ def test_a_liar_costs_no_wait_per_block(lie):
 
 
 def test_blocks_go_where_they_belong_and_reads_are_spread():
-    world, blocks = World(), blocks_of(0, 600, 20)
+    world, blocks = SimulatedDispatch(), blocks_of(0, 600, 20)
     world.put(blocks), world.get(blocks)
     assert all(world.holders(name) == set(preference(name, 6)[:3]) for name in blocks)
     assert all(70 < world.requests[server, GET] < 130 for server in world.servers)
@@ -148,13 +65,13 @@ def test_blocks_go_where_they_belong_and_reads_are_spread():
     ],
 )
 def test_when_a_put_fails(faults, outcome):
-    world = World()
+    world = SimulatedDispatch()
     world.faults = dict(enumerate(faults))
     assert world.put(blocks_of(0, 1)) == outcome
 
 
 def test_a_block_is_gone_only_when_that_is_certain():
-    world, blocks = World(), blocks_of(0, 1)
+    world, blocks = SimulatedDispatch(), blocks_of(0, 1)
     world.stores[0], world.faults = blocks, {0: "slow"}
     assert world.get(blocks) == list(blocks.values())
     world.faults = {0: "silent", 1: "silent"}
@@ -162,7 +79,7 @@ def test_a_block_is_gone_only_when_that_is_certain():
 
 
 def test_a_failing_disk_is_no_denial():
-    world = World()
+    world = SimulatedDispatch()
     world.faults[0] = "disk"
     assert world.run([BlockJob(GET, bytes(32), b"", [0], direct=True)]) == errno.EIO
     assert world.run([BlockJob(GET, bytes(32), b"", [1], direct=True)]) == [None]
@@ -176,7 +93,7 @@ def test_one_liar_does_not_choose_the_error():
 
 
 def test_a_liar_with_a_backlog_cannot_hold_an_error_back():
-    world = World()
+    world = SimulatedDispatch()
     world.faults[0] = "slow"
     world.put(blocks_of(0, 200, 20))
     world.faults |= dict.fromkeys(range(1, 6), "full")
@@ -184,7 +101,7 @@ def test_a_liar_with_a_backlog_cannot_hold_an_error_back():
 
 
 def test_a_silent_server_gets_one_window_and_is_given_up_when_asked_alone():
-    world = World()
+    world = SimulatedDispatch()
     world.faults[0] = "silent"
     world.put(blocks_of(0, 400, 20))
     assert world.requests[0, PUT] == WINDOW[PUT]
@@ -193,7 +110,7 @@ def test_a_silent_server_gets_one_window_and_is_given_up_when_asked_alone():
 
 @pytest.mark.parametrize(("away_s", "result"), [(14, [None]), (16, errno.EHOSTUNREACH)])
 def test_who_is_asked_alone_may_be_cut_off_for_as_long_as_it_may_be_quiet(away_s, result):
-    world = World()
+    world = SimulatedDispatch()
     world.client.await_return(0, world.now)
     world.client.disconnected(0, world.now)
     world.events = [(world.now + away_s, -1, 0, None)]
@@ -201,7 +118,7 @@ def test_who_is_asked_alone_may_be_cut_off_for_as_long_as_it_may_be_quiet(away_s
 
 
 def test_hanging_up_again_and_again_gains_no_more_time():
-    world = World()
+    world = SimulatedDispatch()
     world.client.submit([BlockJob(GET, bytes(32), b"", [0], direct=True)], world.now)
     ended = []
     for second in range(16):
@@ -235,7 +152,7 @@ def test_parsers_raise_nothing_but_malformed(seed):
 
 
 def test_the_blocks_of_queued_commits_go_ahead_of_a_large_file():
-    world = World(b=0, t=0)
+    world = SimulatedDispatch(b=0, t=0)
     world.client.submit([BlockJob(PUT, b"large %d" % number, b"", [0]) for number in range(100)], world.now)
     queued = [BlockJob(PUT, b"queued %d" % number, b"", [0], has_priority=True) for number in range(10)]
     world.client.submit(queued, world.now + 5)

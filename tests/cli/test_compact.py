@@ -12,10 +12,10 @@ import pytest
 from qunfs.cluster import Cluster, Times, config_updates
 from qunfs.health.status_queries import ask
 from qunfs.host import processes
-from tests.store.disks import disk
 from tests.support.clusters import ASYNC, running, status
+from tests.support.commands import fits
+from tests.support.disks import disk
 from tests.support.programs import done, eventually, qunfs, said
-from tests.watching.tools import fits
 
 pytestmark = pytest.mark.full
 

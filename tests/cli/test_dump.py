@@ -141,7 +141,7 @@ def test_while_a_mount_works(tmp_path: Path) -> None:
             for number in range(60):
                 (tmp_path / "m" / f"stays{number}").mkdir()
                 (tmp_path / "m" / f"stays{number}" / "file").touch()
-            script = "import sys; from pathlib import Path; from tests.fsck.test_cluster import work;"
+            script = "import sys; from pathlib import Path; from tests.support.busy_tree import work;"
             script += "[work(Path(sys.argv[1]), seed, 100) for seed in range(10**6)]"
             with subprocess.Popen([sys.executable, "-c", script, str(tmp_path / "m")]) as working:
                 try:

@@ -7,14 +7,14 @@ from dataclasses import replace
 import pytest
 import trio
 
-from tests.nfsd.locks.client import GRANTED, Client
-from tests.nfsd.locks.machine import Machine
+from tests.support.nfs_host import NfsHost
+from tests.support.nlm_client import GRANTED, Client
 
 pytestmark = pytest.mark.long
 
 
 def test_a_lock_is_listed_and_broken(tmp_path):
-    machine, export = Machine(tmp_path), "/ localhost(rw,no_root_squash,insecure)"
+    machine, export = NfsHost(tmp_path), "/ localhost(rw,no_root_squash,insecure)"
     with machine.replica(), machine.nfs("--listen", "127.0.0.1:0", "--export", export) as server:
         ann = Client(int(re.search(r"port=(\d+)", server.mount_command())[1]), name=b"ann\x1b[2J", svid=4321)
         ann = replace(ann, file=trio.run(ann.create, b"orders.db"))

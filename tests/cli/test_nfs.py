@@ -13,11 +13,11 @@ from typer.testing import CliRunner
 from qunfs.cli.program import program
 from qunfs.daemons.nfs_process import mount_command
 from qunfs.nfsd.exports import DEFAULT, Exports, parse_line
-from tests.nfsd.caller import Caller, ok
-from tests.nfsd.locks.machine import Machine
-from tests.nfsd.on_tcp import Link
-from tests.nfsd.rfc1813 import FILE_SYNC, GUARDED
+from tests.support.nfs_caller import Caller, ok
+from tests.support.nfs_host import NfsHost
+from tests.support.nfs_tcp import Link
 from tests.support.programs import QUNFS, eventually
+from tests.support.rfc1813 import FILE_SYNC, GUARDED
 
 pytestmark = pytest.mark.full
 
@@ -29,7 +29,7 @@ MIXED = [DEFAULT, "/home 192.0.2.0/24"]
 
 @pytest.fixture(scope="module")
 def machine(tmp_path_factory):
-    made = Machine(tmp_path_factory.mktemp("nfs"))
+    made = NfsHost(tmp_path_factory.mktemp("nfs"))
     with made.replica():
         yield made
 
@@ -151,7 +151,7 @@ async def test_by_default_other_users_are_refused_and_idle_connections_leave_des
 
 
 def test_what_is_missing_is_named(tmp_path):
-    down = Machine(tmp_path)
+    down = NfsHost(tmp_path)
     assert "qunfs up" in down.refusal(*ANY_PORT, "--wait", "1")
     assert "--exports names a file" in down.refusal(*ANY_PORT, "--exports", tmp_path / "none")
     assert "client-1" in down.refusal(*ANY_PORT, "--client", "nobody")

@@ -1,8 +1,3 @@
-import pytest
+from tests.support.delegation_harness import stage
 
-from tests.delegation.stage import Stage
-
-
-@pytest.fixture
-def stage() -> Stage:
-    return Stage()
+__all__ = ["stage"]

@@ -23,15 +23,28 @@ from qunfs.vfs import root_hashes, write_back
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.replication import BlockAccess
 from qunfs.vfs.write_back import WriteBack
-from tests.contents.conftest import SEAL, Blocks
-from tests.delegation.calls import DIR, FILE, NEIGHBOUR, NEW, USER, chmod, commit, create, link, lookup, rename, stat
-from tests.delegation.stage import Actor, Stage
+from tests.support.delegation_calls import (
+    DIR,
+    FILE,
+    NEIGHBOUR,
+    NEW,
+    USER,
+    chmod,
+    commit,
+    create,
+    link,
+    lookup,
+    rename,
+    stat,
+)
+from tests.support.delegation_harness import Actor, DelegationHarness
+from tests.support.file_layers import SEAL, Blocks
 
 DAY_S = 86400
 
 
 @pytest.fixture
-def holder(stage: Stage) -> Actor:
+def holder(stage: DelegationHarness) -> Actor:
     holder = stage.holder(Mode.ASYNC)
     holder.do(create(DIR, b"tmp"))
     holder.flush()
@@ -49,7 +62,7 @@ def outbox(client, blocks, space, grace_s=float):
 
 
 @pytest.fixture
-def store(stage: Stage, blocks: Blocks, monkeypatch, autojump_clock):
+def store(stage: DelegationHarness, blocks: Blocks, monkeypatch, autojump_clock):
     """Runs an outbox for a moment."""
     monkeypatch.setattr(write_back, "WALL", SimpleNamespace(now=lambda: stage.clock.wall_ns(0)))
 
@@ -83,7 +96,7 @@ def gather(actor: Actor, obj: int, new: bytes, old: bytes = b"") -> None:
     actor.go_on()
 
 
-def root_at(stage: Stage, obj: int) -> bytes:
+def root_at(stage: DelegationHarness, obj: int) -> bytes:
     return stage.other.do(query_call(USER, "attr.contents", obj)).result
 
 

@@ -15,7 +15,8 @@ from qunfs.protocol.model.errors import WrongClock
 from qunfs.protocol.model.lease import PASSES_MAX
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
-from tests.delegation.calls import (
+from tests.delegation.steps import killed_with, sent_after
+from tests.support.delegation_calls import (
     DIR,
     FILE,
     NEW,
@@ -36,30 +37,18 @@ from tests.delegation.calls import (
     vain,
     wrote,
 )
-from tests.delegation.stage import Actor, Stage
+from tests.support.delegation_harness import Actor, DelegationHarness
 
 SUB = DIR + SERVERS
 
 
 @pytest.fixture
-def holder(stage: Stage) -> Actor:
+def holder(stage: DelegationHarness) -> Actor:
     holder = stage.holder(Mode.ASYNC)
     assert holder.do(create(DIR, b"tmp")).ok
     assert holder.do(mkdir(DIR, b"sub", SUB)).ok
     holder.flush()
     return holder
-
-
-def killed_with(holder: Actor, *calls: Call) -> None:
-    assert all(holder.knows(call) for call in calls)
-    holder.is_stopped = True
-
-
-def sent_after(holder: Actor, seconds: float) -> Actor:
-    holder.harness.now += seconds
-    successor = holder.restart()
-    assert successor.flush().error is None
-    return successor
 
 
 def locking(obj: int, number: int = 0) -> Call:
@@ -79,7 +68,7 @@ DESTRUCTIVE = {
 
 
 @pytest.mark.parametrize("late", DESTRUCTIVE)
-def test_a_late_update_leaves_what_another_has_changed(stage: Stage, holder: Actor, late: str) -> None:
+def test_a_late_update_leaves_what_another_has_changed(stage: DelegationHarness, holder: Actor, late: str) -> None:
     call, obj = DESTRUCTIVE[late]
     killed_with(holder, call)
     theirs = stage.other.do(setxattr(obj, b"theirs")).attributes(obj)
@@ -90,20 +79,20 @@ def test_a_late_update_leaves_what_another_has_changed(stage: Stage, holder: Act
 
 
 @pytest.mark.parametrize("late", DESTRUCTIVE)
-def test_changes_of_other_objects_are_no_conflict(stage: Stage, holder: Actor, late: str) -> None:
+def test_changes_of_other_objects_are_no_conflict(stage: DelegationHarness, holder: Actor, late: str) -> None:
     killed_with(holder, DESTRUCTIVE[late][0])
     assert stage.other.do(create(DIR, b"theirs", file(5))).ok
     assert stage.other.do(chmod(NEW, 0o600)).ok
     assert not sent_after(holder, 5).log
 
 
-def test_locks_are_no_conflict(stage: Stage, holder: Actor) -> None:
+def test_locks_are_no_conflict(stage: DelegationHarness, holder: Actor) -> None:
     killed_with(holder, chmod(FILE, 0o700))
     assert stage.other.end(stage.other.begin(locking(FILE))).result[1] == 0
     assert not sent_after(holder, 5).log
 
 
-def test_a_mount_takes_no_object_that_it_fails_to_change(stage: Stage, holder: Actor) -> None:
+def test_a_mount_takes_no_object_that_it_fails_to_change(stage: DelegationHarness, holder: Actor) -> None:
     killed_with(holder, chmod(FILE, 0o700))
     rival = Actor(stage, 3, Mode.WRITE_THROUGH)
     rival.get_busy()
@@ -113,7 +102,9 @@ def test_a_mount_takes_no_object_that_it_fails_to_change(stage: Stage, holder: A
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-def test_an_object_is_taken_once_its_holder_has_sent_all(stage: Stage, holder: Actor, is_killed: bool) -> None:
+def test_an_object_is_taken_once_its_holder_has_sent_all(
+    stage: DelegationHarness, holder: Actor, is_killed: bool
+) -> None:
     assert holder.knows(chmod(FILE, 0o700))
     holder.is_stopped = is_killed
     rival = Actor(stage, 3, Mode.WRITE_THROUGH)
@@ -124,7 +115,9 @@ def test_an_object_is_taken_once_its_holder_has_sent_all(stage: Stage, holder: A
     assert rival.mode_of(FILE) == 0o700
 
 
-def test_many_recalls_of_one_lease_crowd_out_no_other_that_was_returned(stage: Stage, holder: Actor) -> None:
+def test_many_recalls_of_one_lease_crowd_out_no_other_that_was_returned(
+    stage: DelegationHarness, holder: Actor
+) -> None:
     busy, rival = Actor(stage, 3, Mode.WRITE_THROUGH), Actor(stage, 2, Mode.WRITE_THROUGH)
     rival.get_busy()
     busy.get_busy()
@@ -137,7 +130,7 @@ def test_many_recalls_of_one_lease_crowd_out_no_other_that_was_returned(stage: S
 
 
 @pytest.mark.parametrize("seconds", [65, 29 * 86400])
-def test_nothing_is_dropped_for_being_late(stage: Stage, holder: Actor, seconds: int) -> None:
+def test_nothing_is_dropped_for_being_late(stage: DelegationHarness, holder: Actor, seconds: int) -> None:
     made = file(7)
     calls = (create(DIR, b"new", made), chmod(SUB, 0o700), chmod(made, 0o600), chmod(SUB, 0o750), wrote(made, 9))
     killed_with(holder, *calls, setattr_(made, size=0), wrote(made, 3), rename(DIR, b"new", made, b"file", FILE))
@@ -147,7 +140,7 @@ def test_nothing_is_dropped_for_being_late(stage: Stage, holder: Actor, seconds:
     assert stage.other.do(lookup(DIR, b"file")).result[0] == made
 
 
-def test_a_callers_guard_is_checked_when_the_update_is_acknowledged(stage: Stage, holder: Actor) -> None:
+def test_a_callers_guard_is_checked_when_the_update_is_acknowledged(stage: DelegationHarness, holder: Actor) -> None:
     ctime = holder.do(rename(DIR, b"tmp", NEW, b"file", FILE)).attributes(NEW).ctime
     guarded = [replace(chmod(NEW, 0), argument=pack((changes_of(sattr3(mode=0o600)), at))) for at in (1, ctime)]
     assert [holder.do(call).ok for call in guarded] == [False, True]
@@ -155,7 +148,7 @@ def test_a_callers_guard_is_checked_when_the_update_is_acknowledged(stage: Stage
     assert stage.other.mode_of(NEW) == 0o600
 
 
-def test_nothing_follows_a_creation_that_was_refused(stage: Stage, holder: Actor) -> None:
+def test_nothing_follows_a_creation_that_was_refused(stage: DelegationHarness, holder: Actor) -> None:
     made = file(7)
     killed_with(holder, create(DIR, b"secret", made), chmod(SUB, 0o700), wrote(made, 9))
     assert stage.other.do(create(ROOT, b"theirs", made)).ok
@@ -163,7 +156,7 @@ def test_nothing_follows_a_creation_that_was_refused(stage: Stage, holder: Actor
     assert (stage.other.do(stat(made)).attributes(made).size, stage.other.mode_of(SUB)) == (0, 0o700)
 
 
-def test_a_chain_is_remembered_when_what_it_has_removed_is_buried(stage: Stage, holder: Actor) -> None:
+def test_a_chain_is_remembered_when_what_it_has_removed_is_buried(stage: DelegationHarness, holder: Actor) -> None:
     assert all(holder.knows(call) for call in (wrote(FILE, 5), remove(DIR, b"file", FILE), wrote(NEW, 9)))
     holder.receive = lambda *_: None
     stage.wait(0.05)
@@ -174,7 +167,7 @@ def test_a_chain_is_remembered_when_what_it_has_removed_is_buried(stage: Stage, 
     assert stage.other.do(lookup(DIR, b"sub2")).result[0] == NEW
 
 
-def test_a_first_chain_can_remove_on_full_disks(stage: Stage) -> None:
+def test_a_first_chain_can_remove_on_full_disks(stage: DelegationHarness) -> None:
     holder = Actor(stage, 1, Mode.ASYNC)
     holder.get_busy(1)
     assert holder.do(mkdir(ROOT, b"dir", DIR)).ok
@@ -183,7 +176,7 @@ def test_a_first_chain_can_remove_on_full_disks(stage: Stage) -> None:
     assert holder.flush().error is None
 
 
-def test_a_chain_that_may_have_run_waits_for_the_clock_to_be_set(stage: Stage, holder: Actor) -> None:
+def test_a_chain_that_may_have_run_waits_for_the_clock_to_be_set(stage: DelegationHarness, holder: Actor) -> None:
     assert holder.knows(remove(DIR, b"file", FILE))
     holder.receive = lambda *_: None
     stage.wait(0.05)

@@ -11,7 +11,7 @@ from qunfs.protocol.model.errors import MalformedMessage, NoRoom, OperationRefus
 from qunfs.protocol.model.lease import new_lease
 from qunfs.protocol.model.operation import CHAIN, GROUP, Call, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
-from tests.delegation.calls import (
+from tests.support.delegation_calls import (
     FILE,
     NEIGHBOUR,
     NEW,
@@ -29,11 +29,11 @@ from tests.delegation.calls import (
     take,
     vain,
 )
-from tests.delegation.stage import Actor, Stage
+from tests.support.delegation_harness import Actor, DelegationHarness
 
 
 @pytest.fixture
-def client(stage: Stage) -> Actor:
+def client(stage: DelegationHarness) -> Actor:
     assert stage.other.do(create(ROOT, b"file", FILE)).ok
     return stage.other
 
@@ -100,7 +100,7 @@ def test_rights_are_checked_for_each_member(client: Actor, method: str, member: 
 
 
 @pytest.mark.parametrize(("ahead_s", "counts"), [(-59, True), (-61, False), (1, False)])
-def test_a_members_time_is_near_its_groups(stage: Stage, client: Actor, ahead_s: int, counts: bool) -> None:
+def test_a_members_time_is_near_its_groups(stage: DelegationHarness, client: Actor, ahead_s: int, counts: bool) -> None:
     now, claimed = stage.clock.wall_ns(), stage.clock.wall_ns(ahead_s)
     client.end(client.begin(_by_hand(GROUP, create(ROOT, b"new"), time=claimed)))
     assert client.do(stat(NEW)).attributes(NEW).ctime == (claimed if counts else now)
@@ -113,7 +113,7 @@ def test_a_member_that_fails_leaves_nothing(client: Actor) -> None:
     assert client.counters["groups"] == 1
 
 
-def test_a_group_of_failures_makes_no_version(stage: Stage, client: Actor) -> None:
+def test_a_group_of_failures_makes_no_version(stage: DelegationHarness, client: Actor) -> None:
     before = stage.replicas[ROOT].store.history(FILE)
     assert not any(client.reply(ticket).ok for ticket in client.queue(FILE, vain(FILE), vain(FILE)))
     assert stage.replicas[ROOT].store.history(FILE) == before
@@ -131,7 +131,7 @@ def test_a_stranger_spoils_no_group(client: Actor) -> None:
     assert isinstance(client.end(second).error, OperationRefused)
 
 
-def test_full_disks_stop_only_the_members_that_need_room(stage: Stage, client: Actor) -> None:
+def test_full_disks_stop_only_the_members_that_need_room(stage: DelegationHarness, client: Actor) -> None:
     stage.set_room(Room.LOW)
     first, second = client.queue(ROOT, link(FILE, ROOT, b"second"), remove(ROOT, b"file", FILE))
     assert isinstance(client.end(first).error, NoRoom)
@@ -143,7 +143,7 @@ def test_a_chain_stops_at_a_failure(client: Actor) -> None:
     assert client.mode_of(FILE) == 0o600
 
 
-def test_long_reports_refuse_no_member(stage: Stage) -> None:
+def test_long_reports_refuse_no_member(stage: DelegationHarness) -> None:
     holder = stage.holder()
     calls = [setxattr(FILE, bytes([number]) * 2_500) for number in range(24)]
     tickets = holder.queue(FILE, *calls, *[chmod(FILE, 0o600 + number) for number in range(8)])

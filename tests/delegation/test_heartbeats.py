@@ -10,9 +10,9 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.lease import HEARTBEAT, OPEN, LeaseRow, new_lease, pass_for_all, unpack_lease_row
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.protocol_numbers import HEARTBEATS
-from tests.delegation.calls import DIR, FILE, NEW, chmod, create, lookup, on_lease, stat, take, touch
-from tests.delegation.stage import USERS, Actor
-from tests.delegation.test_readers import row_of
+from tests.delegation.steps import row_of
+from tests.support.delegation_calls import DIR, FILE, NEW, chmod, create, lookup, on_lease, stat, take, touch
+from tests.support.delegation_harness import USERS, Actor
 
 READ, WRITE = lookup(DIR, b"lock"), create(DIR, b"lock", NEW + 6)
 either = pytest.mark.parametrize("call", [READ, WRITE], ids=["reader", "writer"])

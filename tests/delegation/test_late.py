@@ -9,13 +9,25 @@ from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import NoRoom, WrongType
 from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
 from qunfs.protocol.model.operation import GROUP, NO_ARGUMENT, TYPE_KEY, VOID, Call
-from tests.delegation.calls import DIR, NEW, SERVERS, USER, chmod, create, lookup, mkdir, take, vain
-from tests.delegation.stage import Actor, Stage
-from tests.delegation.test_conflicts import killed_with, sent_after
-from tests.delegation.test_private_ids import MAKING, OWN
+from tests.delegation.steps import killed_with, sent_after
+from tests.support.delegation_calls import (
+    DIR,
+    MAKING,
+    NEW,
+    OWN,
+    SERVERS,
+    USER,
+    chmod,
+    create,
+    lookup,
+    mkdir,
+    take,
+    vain,
+)
+from tests.support.delegation_harness import Actor, DelegationHarness
 
 
-def test_nobody_can_give_the_home_of_chains_another_type(stage: Stage) -> None:
+def test_nobody_can_give_the_home_of_chains_another_type(stage: DelegationHarness) -> None:
     holder = Actor(stage, 1, Mode.ASYNC)
     holder.get_busy(1)
     assert holder.do(mkdir(ROOT, b"dir", DIR)).ok
@@ -31,13 +43,13 @@ def test_nobody_can_give_the_home_of_chains_another_type(stage: Stage) -> None:
     assert isinstance(theft.error, WrongType)
 
 
-def test_a_chain_leaves_its_home_with_the_type_of_leases(stage: Stage) -> None:
+def test_a_chain_leaves_its_home_with_the_type_of_leases(stage: DelegationHarness) -> None:
     holder = stage.holder(Mode.ASYNC)
     home = home_of_chains(holder.lease, DIR, SERVERS)
     assert stage.stores[1].open(home, stage.history(1, home).head.src).get(TYPE_KEY) == LEASE_TYPE.encode()
 
 
-def test_a_mount_takes_no_directory_of_its_making_that_it_fails_to_change(stage: Stage) -> None:
+def test_a_mount_takes_no_directory_of_its_making_that_it_fails_to_change(stage: DelegationHarness) -> None:
     maker, holder = Actor(stage, 3, Mode.WRITE_THROUGH), Actor(stage, 1, Mode.ASYNC)
     assert maker.do(mkdir(ROOT, b"dir", DIR)).ok
     holder.get_busy(1)
@@ -49,7 +61,7 @@ def test_a_mount_takes_no_directory_of_its_making_that_it_fails_to_change(stage:
     assert not sent_after(holder, 5).log
 
 
-def test_a_group_cannot_use_up_a_private_id_as_its_home(stage: Stage) -> None:
+def test_a_group_cannot_use_up_a_private_id_as_its_home(stage: DelegationHarness) -> None:
     group = Group()
     group.add(as_member(chmod(ROOT, 0o777), stage.other.client.wall_ns), frozenset())
     call = group.call(GROUP)

@@ -8,7 +8,7 @@ from qunfs.delegation.holder import Mode
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.lease import OPEN, LeaseState, new_lease, pass_for_all
-from tests.delegation.calls import (
+from tests.support.delegation_calls import (
     DIR,
     FILE,
     NEW,
@@ -20,7 +20,7 @@ from tests.delegation.calls import (
     stat,
     take,
 )
-from tests.delegation.stage import Actor, Stage
+from tests.support.delegation_harness import Actor, DelegationHarness
 
 
 def _hoard(hoarder: Actor, number: int) -> bytes:
@@ -32,13 +32,13 @@ def _hoard(hoarder: Actor, number: int) -> bytes:
     return lease
 
 
-def test_a_dead_holder_is_waited_for_once(stage: Stage) -> None:
+def test_a_dead_holder_is_waited_for_once(stage: DelegationHarness) -> None:
     stage.holder().is_stopped = True
     assert 2.2 < stage.other.seconds_for(chmod(FILE, 0o600)) < 2.3
     assert stage.other.seconds_for(chmod(DIR, 0o700)) < 0.02
 
 
-def test_the_wait_begins_when_the_recall_is_complete(stage: Stage) -> None:
+def test_the_wait_begins_when_the_recall_is_complete(stage: DelegationHarness) -> None:
     holder = stage.holder()
     watcher, slow = stage.other, Actor(stage, 3)
     slow.request_s = 0.5
@@ -51,7 +51,7 @@ def test_the_wait_begins_when_the_recall_is_complete(stage: Stage) -> None:
     assert not holder.knows(stat(FILE))
 
 
-def test_holders_can_recall_each_other(stage: Stage) -> None:
+def test_holders_can_recall_each_other(stage: DelegationHarness) -> None:
     one, two = stage.holder(Mode.ASYNC), Actor(stage, 3, Mode.ASYNC)
     two.get_busy()
     two.do(create(ROOT, b"new"))
@@ -61,7 +61,7 @@ def test_holders_can_recall_each_other(stage: Stage) -> None:
     assert stage.clock.now - began < 1
 
 
-def test_patience_with_a_hoarder_ends(stage: Stage) -> None:
+def test_patience_with_a_hoarder_ends(stage: DelegationHarness) -> None:
     hoarder, waited = Actor(stage, 3), 0.0
     for number in range(10):
         hoarder.do(take(ROOT, _hoard(hoarder, number)))
@@ -72,7 +72,7 @@ def test_patience_with_a_hoarder_ends(stage: Stage) -> None:
     assert stage.other.seconds_for(chmod(ROOT, 0o777)) > 2
 
 
-def test_ever_new_leases_do_not_starve_an_update(stage: Stage) -> None:
+def test_ever_new_leases_do_not_starve_an_update(stage: DelegationHarness) -> None:
     hoarder, other = Actor(stage, 3), stage.other
     hoarder.do(take(ROOT, _hoard(hoarder, 0)))
     ticket = other.begin(chmod(ROOT, 0o777))
@@ -84,13 +84,13 @@ def test_ever_new_leases_do_not_starve_an_update(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize("room", [Room.ENOUGH, Room.LOW])
-def test_a_lease_that_was_never_opened_stops_no_removal(stage: Stage, room: Room) -> None:
+def test_a_lease_that_was_never_opened_stops_no_removal(stage: DelegationHarness, room: Room) -> None:
     Actor(stage, 3).do(create(ROOT, b"new").under(new_lease(3, b"tag", 7)))
     stage.set_room(room)
     assert stage.other.seconds_for(remove(ROOT, b"new", NEW)) < 0.1
 
 
-def test_a_lease_object_of_another_type_stops_nobody(stage: Stage) -> None:
+def test_a_lease_object_of_another_type_stops_nobody(stage: DelegationHarness) -> None:
     cheat, lease = Actor(stage, 3), new_lease(3, b"tag", 1)
     opening = on_lease(OPEN, lease)
     cheat.end(cheat.begin(replace(opening, objects=((opening.home, "other"),))))

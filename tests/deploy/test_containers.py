@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 import qunfs
-from tests.deploy.site import Site, commands_under
+from tests.support.private_network import PrivateNetwork, commands_under
 from tests.support.programs import eventually, needs
 
 pytestmark = pytest.mark.long
@@ -44,14 +44,14 @@ def contained(user: str, volumes: list[str], words: list[str]) -> str:
     return "\n".join([*lines, "mount -o remount,ro $root", confined])
 
 
-def start(site: Site, machine: str, user: str, volumes: list[str], arguments: list[str]) -> None:
+def start(site: PrivateNetwork, machine: str, user: str, volumes: list[str], arguments: list[str]) -> None:
     recipe = site.run("admin", "cat /run/work/containers/Containerfile")
     program = json.loads(re.search(r"ENTRYPOINT (.*)", recipe)[1])
     script = contained(user, volumes, [*program, *arguments])
     site.run(machine, f"{script} >/var/log/server 2>&1 &\nln -s $root /srv/root")
 
 
-def assert_cluster(site: Site, machines: list[str]) -> None:
+def assert_cluster(site: PrivateNetwork, machines: list[str]) -> None:
     for server, machine in enumerate(machines):
         eventually(lambda machine=machine: listens(site.run(machine, "cat /var/log/server")))
         keys = site.run(machine, "cd /srv/root; find cluster -name key.pem -o -name contents.key")
@@ -59,7 +59,7 @@ def assert_cluster(site: Site, machines: list[str]) -> None:
     eventually(lambda: site.attempt("admin", "QUNFS_TCP=1 qunfs status /run/work/c --check").returncode == 0)
 
 
-def assert_upkeep(site: Site, machine: str) -> None:
+def assert_upkeep(site: PrivateNetwork, machine: str) -> None:
     eventually(lambda: "gc: 0 files" in (log := site.run(machine, "cat /var/log/server")) or listens(log))
 
 
@@ -72,7 +72,7 @@ def listens(log: str) -> bool:
     return log.count(" listens on ") == 2
 
 
-def test_compose(site: Site) -> None:
+def test_compose(site: PrivateNetwork) -> None:
     import jsonschema
 
     site.run("admin", made_by("Compose"))
@@ -92,7 +92,7 @@ def test_compose(site: Site) -> None:
 
 @pytest.mark.skipif(not OPEN_TO_ALL, reason="the user of the pods cannot read this installation: chmod -R a+rX * .venv")
 @needs("curl")
-def test_kubernetes(site: Site) -> None:
+def test_kubernetes(site: PrivateNetwork) -> None:
     import kubernetes_validate
 
     site.run("admin", made_by("Kubernetes"))
@@ -119,7 +119,7 @@ def test_kubernetes(site: Site) -> None:
         eventually(lambda target=target: "qunfs_" in site.attempt("admin", f"curl -s {target}/metrics").stdout)
 
 
-def start_pod(site: Site, name: str, address: str, pod: dict) -> None:
+def start_pod(site: PrivateNetwork, name: str, address: str, pod: dict) -> None:
     site.add(name, address)
     rights = pod["securityContext"]
     user = f"{rights['runAsUser']}:{rights['runAsGroup']}"

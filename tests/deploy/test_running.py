@@ -2,14 +2,14 @@
 
 import pytest
 
-from tests.deploy.site import Site
+from tests.support.private_network import PrivateNetwork
 from tests.support.programs import eventually, needs_fuse
 
 pytestmark = pytest.mark.long
 
 
 @needs_fuse
-def test_processes_dump_their_tasks_and_are_found_after_a_move_but_not_from_a_copy(site: Site) -> None:
+def test_processes_dump_their_tasks_and_are_found_after_a_move_but_not_from_a_copy(site: PrivateNetwork) -> None:
     def run(script: str) -> str:
         return site.run("admin", f"cd /srv; {script}")
 
@@ -40,7 +40,7 @@ def test_processes_dump_their_tasks_and_are_found_after_a_move_but_not_from_a_co
     assert "1 replica stopped\n" in run("qunfs down /mnt/other-disk")
 
 
-def test_a_name_that_means_loopback_is_warned_of_and_listen_helps(site: Site) -> None:
+def test_a_name_that_means_loopback_is_warned_of_and_listen_helps(site: PrivateNetwork) -> None:
     site.add("debian", "10.0.0.3")
     site.run("debian", "rm /etc/hosts; echo 127.0.1.1 debian >/etc/hosts")
     for command in ("qunfs init c -b 0 --servers debian:9000 --contents replicated", "qunfs up c", "cat c/log/*"):
@@ -51,7 +51,7 @@ def test_a_name_that_means_loopback_is_warned_of_and_listen_helps(site: Site) ->
     site.run("admin", call)
 
 
-def test_a_server_behind_nat_starts_with_listen(site: Site) -> None:
+def test_a_server_behind_nat_starts_with_listen(site: PrivateNetwork) -> None:
     site.run("admin", "qunfs init /srv/c -b 0 --servers 10.0.0.99:9000")
     assert "give --listen" in site.attempt("admin", "qunfs up /srv/c").stdout
     assert site.attempt("admin", "qunfs up /srv/c --listen 10.0.0.2:9000").returncode == 2

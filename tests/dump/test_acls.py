@@ -10,15 +10,15 @@ from qunfs.dump.lines import InvalidLine, parse_line
 from qunfs.dump.loading import Load
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
-from tests.dump.conftest import dump, grow, load, new_core, quiet, tree_of
-from tests.fsck.conftest import Bench
-from tests.objects.acls import ACCESS, DEFAULT, SHARED, encode, getfacl, setfacl, with_entries
+from tests.support.acls import ACCESS, DEFAULT, SHARED, encode, getfacl, setfacl, with_entries
+from tests.support.damage import CheckedNamespace
+from tests.support.dumps import dump, grow, load, new_core, quiet, tree_of
 
 STORED = Path(__file__).with_name("dump-protocol-14.jsonl")
 """A volume /v with the default ACL ``SHARED``, in which the directory d and the file f were created."""
 
 
-async def test_acls_load_only_with_protocol_14(bench: Bench) -> None:
+async def test_acls_load_only_with_protocol_14(bench: CheckedNamespace) -> None:
     await bench.make(ROOT, b"without")
     assert b"acl" not in (await dump(bench))[0]
     await setfacl(bench.service, ROOT, with_entries(32), DEFAULT)
@@ -30,7 +30,7 @@ async def test_acls_load_only_with_protocol_14(bench: Bench) -> None:
     assert tree_of(other) == tree_of(bench.core)
 
 
-async def test_a_stored_dump_with_a_volume_and_acls_loads(bench: Bench) -> None:
+async def test_a_stored_dump_with_a_volume_and_acls_loads(bench: CheckedNamespace) -> None:
     await load(bench.core, STORED.read_bytes())
     top = await bench.find(ROOT, b"v")
     directory, file = await bench.find(top, b"d"), await bench.find(top, b"f")

@@ -14,27 +14,27 @@ from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import threshold
-from tests.dump.conftest import OK, new_core, quiet, tree_of
-from tests.fsck.conftest import Bench, N
-from tests.nfs.conftest import ROOT_USER
+from tests.support.damage import CheckedNamespace, N
+from tests.support.dumps import OK, new_core, quiet, tree_of
 from tests.support.local_qu import START_NS
+from tests.support.metadata import ROOT_USER
 
 RIGHT, WRONG = b"r" * 16, b"w" * 16
 STORED = Path(__file__).with_name("dump-8a0763b.jsonl")
 
 
-async def dump(bench: Bench, key: bytes | None) -> bytes:
+async def dump(bench: CheckedNamespace, key: bytes | None) -> bytes:
     file = io.BytesIO()
     await Dump(bench.checker(), bench.replicas, threshold(1), quiet, key_fingerprint=key).write(file)
     return file.getvalue()
 
 
-async def replicate(bench: Bench) -> None:
+async def replicate(bench: CheckedNamespace) -> None:
     file = await bench.make(ROOT, b"file")
     assert (await bench.service.commit(ROOT_USER, file, sattr3(size=5), None, b"\0" + b"n" * 32, START_NS)).status is OK
 
 
-async def test_another_key_is_refused_at_the_first_line(bench: Bench) -> None:
+async def test_another_key_is_refused_at_the_first_line(bench: CheckedNamespace) -> None:
     await replicate(bench)
     first, core = (await dump(bench, RIGHT)).splitlines(keepends=True)[0], new_core()
     with pytest.raises(LocalError, match="another contents key"):
@@ -45,7 +45,9 @@ async def test_another_key_is_refused_at_the_first_line(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize(("dumped", "loaded"), [(RIGHT, RIGHT), (RIGHT, None), (None, WRONG)])
-async def test_the_same_key_or_none_on_one_side_loads(bench: Bench, dumped: bytes | None, loaded: bytes | None) -> None:
+async def test_the_same_key_or_none_on_one_side_loads(
+    bench: CheckedNamespace, dumped: bytes | None, loaded: bytes | None
+) -> None:
     await replicate(bench)
     load = Load(new_core(), N, quiet, key_fingerprint=loaded)
     await load.run(io.BytesIO(await dump(bench, dumped)))
@@ -63,6 +65,6 @@ def test_the_command_refuses_before_it_asks_any_replica(tmp_path: Path, capfd: p
     assert "another contents key" in capfd.readouterr().err
 
 
-async def test_a_dump_without_blocks_needs_no_key(bench: Bench) -> None:
+async def test_a_dump_without_blocks_needs_no_key(bench: CheckedNamespace) -> None:
     await bench.service.symlink(ROOT_USER, ROOT, b"link", sattr3(), b"target")
     assert b"key_fingerprint" not in await dump(bench, RIGHT)

@@ -27,8 +27,8 @@ from qunfs.objects.dump_loading import CTIME_MAX
 from qunfs.objects.ids import RANDOM_BITS, ROOT
 from qunfs.objects.state import Attributes
 from qunfs.protocol.model.errors import LocalError
-from tests.dump.conftest import dump, grow, load, new_core, tree_of
-from tests.fsck.conftest import Bench
+from tests.support.damage import CheckedNamespace
+from tests.support.dumps import dump, grow, load, new_core, tree_of
 
 WORDS = st.integers(0, (1 << 32) - 2)
 TIMES = st.integers(TIME_MIN, CTIME_MAX)
@@ -160,7 +160,7 @@ def test_what_is_no_line(line: bytes) -> None:
         parse_line(line)
 
 
-async def test_no_part_of_a_dump_passes_for_a_dump(bench: Bench) -> None:
+async def test_no_part_of_a_dump_passes_for_a_dump(bench: CheckedNamespace) -> None:
     """Cut off, changed, with lines that are missing, twice or in another order: the cluster stays without a tree."""
     await grow(bench, names=20)
     data, _ = await dump(bench)

@@ -9,11 +9,11 @@ from qunfs.dump.loading import verify
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
-from tests.dump.conftest import dump, grow, load, new_core, tree_of
-from tests.fsck.conftest import Bench
-from tests.nfs.conftest import ROOT_USER, house_on
-from tests.nfs.tree import check_tree
+from tests.support.damage import CheckedNamespace
+from tests.support.dumps import dump, grow, load, new_core, tree_of
 from tests.support.local_qu import LocalQu
+from tests.support.metadata import ROOT_USER, house_on
+from tests.support.tree_invariants import check_tree
 
 
 class Broken(Exception):
@@ -43,7 +43,7 @@ def again(core: LocalQu) -> LocalQu:
     return other
 
 
-async def test_a_load_that_was_broken_off_can_be_made_again(bench: Bench) -> None:
+async def test_a_load_that_was_broken_off_can_be_made_again(bench: CheckedNamespace) -> None:
     await grow(bench, names=120)
     data, _ = await dump(bench)
     chance = random.Random(2)
@@ -67,7 +67,7 @@ async def refused(core: LocalQu, data: bytes, why: str) -> None:
     assert core.state.dump() == before
 
 
-async def test_only_an_empty_cluster_takes_a_dump(bench: Bench, tree: dict[str, int]) -> None:
+async def test_only_an_empty_cluster_takes_a_dump(bench: CheckedNamespace, tree: dict[str, int]) -> None:
     data, _ = await dump(bench)
     await refused(bench.core, data, "has files")
     core = new_core()
@@ -80,7 +80,7 @@ async def test_only_an_empty_cluster_takes_a_dump(bench: Bench, tree: dict[str, 
     await refused(core, data, "has files")
 
 
-async def test_a_part_of_another_dump_is_in_the_way(bench: Bench, tree: dict[str, int]) -> None:
+async def test_a_part_of_another_dump_is_in_the_way(bench: CheckedNamespace, tree: dict[str, int]) -> None:
     data, _ = await dump(bench)
     core = new_core()
     await broken_off(core, data, 1)
@@ -90,7 +90,7 @@ async def test_a_part_of_another_dump_is_in_the_way(bench: Bench, tree: dict[str
     check_tree(core.state)
 
 
-async def test_what_was_removed_does_not_come_back(bench: Bench, tree: dict[str, int]) -> None:
+async def test_what_was_removed_does_not_come_back(bench: CheckedNamespace, tree: dict[str, int]) -> None:
     """Its id says that its contents may go, to a mount that asks for it."""
     data, _ = await dump(bench)
     service = bench.service

@@ -29,11 +29,11 @@ from qunfs.protocol.model.operation import Answer, Call
 from qunfs.protocol.model.quorum import threshold
 from qunfs.snapshots.rows import RowSorter as TableRows
 from qunfs.snapshots.table import ID_BYTES, SnapshotReader, TableBuilder
-from tests.dump.conftest import OK, Rows, grow, load, new_core, quiet, tree_of
-from tests.fsck.conftest import Bench, N, bench_on
-from tests.nfs.conftest import ROOT_USER
-from tests.nfs.tree import check_objects
+from tests.support.damage import CheckedNamespace, N, bench_on
+from tests.support.dumps import OK, Rows, grow, load, new_core, quiet, tree_of
 from tests.support.local_qu import LocalQu
+from tests.support.metadata import ROOT_USER
+from tests.support.tree_invariants import check_objects
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -53,7 +53,7 @@ def _updates_run_once(monkeypatch: pytest.MonkeyPatch) -> None:
 class Interrupted:
     """This core lets others act before each single call, since the calls of a message are not of one moment."""
 
-    def __init__(self, bench: Bench, copy: NamespaceCopy, act: Act | None) -> None:
+    def __init__(self, bench: CheckedNamespace, copy: NamespaceCopy, act: Act | None) -> None:
         self._core, self._copy, self._act = bench.checker(), copy, act
         self._turn = trio.Lock()
         self._calls = 0
@@ -91,7 +91,7 @@ class Result:
         return unpack_entry(self.rows[where][b"e" + name]).obj
 
 
-async def walk(bench: Bench, act: Act | None = None, still_s: float | None = None) -> Result:
+async def walk(bench: CheckedNamespace, act: Act | None = None, still_s: float | None = None) -> Result:
     steps, file = count(), io.BytesIO()
     with NamespaceCopy(N) as copy, closing(TableRows()) as table:
         copy._db.set_progress_handler(lambda: next(steps) < 0, 100)
@@ -116,19 +116,19 @@ def root_for(size: int) -> bytes:
     return b"\0" + size.to_bytes(32)
 
 
-async def write(bench: Bench, obj: int, size: int) -> None:
+async def write(bench: CheckedNamespace, obj: int, size: int) -> None:
     """Give a file a root that tells its size."""
     await bench.service.commit(ROOT_USER, obj, sattr3(size=size), None, root_for(size) * (size > 0), bench.state.now)
 
 
-async def move(bench: Bench, where: int, name: bytes, to: int, new: bytes | None = None) -> None:
+async def move(bench: CheckedNamespace, where: int, name: bytes, to: int, new: bytes | None = None) -> None:
     assert (await bench.service.rename(ROOT_USER, where, name, to, new or name)).status is OK
 
 
 class Dodger:
     """This moves a name between two directories, so that it is never in the one that is read."""
 
-    def __init__(self, bench: Bench, name: bytes, here: int, there: int) -> None:
+    def __init__(self, bench: CheckedNamespace, name: bytes, here: int, there: int) -> None:
         self._bench, self._name, self.here, self.there = bench, name, here, there
 
     async def act(self, call: Call, _copy: NamespaceCopy) -> None:
@@ -140,7 +140,7 @@ class Dodger:
         self.here, self.there = self.there, self.here
 
 
-async def dodging(bench: Bench) -> tuple[Dodger, int]:
+async def dodging(bench: CheckedNamespace) -> tuple[Dodger, int]:
     """Return a dodger and its file.  It makes the walk use all its rounds."""
     here, there = await bench.make_dir(ROOT, b"here"), await bench.make_dir(ROOT, b"there")
     return Dodger(bench, b"dodger", here, there), await bench.make(here, b"dodger")
@@ -149,7 +149,7 @@ async def dodging(bench: Bench) -> tuple[Dodger, int]:
 class Crowd:
     """These users do anything to a few names, anywhere in the tree."""
 
-    def __init__(self, bench: Bench, chance: random.Random) -> None:
+    def __init__(self, bench: CheckedNamespace, chance: random.Random) -> None:
         self._bench, self._chance = bench, chance
         self._directories = [ROOT]
 
@@ -184,7 +184,7 @@ class Crowd:
             await write(self._bench, await self._bench.make(where, name), 1 << 20)
 
 
-async def crowded(bench: Bench, seed: int, share: float, still_s: float | None) -> tuple[Result, list[Rows]]:
+async def crowded(bench: CheckedNamespace, seed: int, share: float, still_s: float | None) -> tuple[Result, list[Rows]]:
     """Return the result of a walk among a crowd, and all states that the tree has had meanwhile."""
     chance = random.Random(seed)
     crowd = Crowd(bench, chance)
@@ -202,7 +202,9 @@ async def crowded(bench: Bench, seed: int, share: float, still_s: float | None) 
 
 
 @pytest.mark.parametrize("seed", range(8))
-async def test_a_crowd_that_never_rests_loses_nothing(bench: Bench, seed: int, autojump_clock: Clock) -> None:
+async def test_a_crowd_that_never_rests_loses_nothing(
+    bench: CheckedNamespace, seed: int, autojump_clock: Clock
+) -> None:
     result, states = await crowded(bench, seed, [0.05, 0.3, 0.5, 0.6][seed % 4], [None, 2.0, None][seed % 3])
     await result.require_sound()
     assert set(states[0]) & set(states[-1]) <= set(result.rows)
@@ -212,7 +214,7 @@ async def test_a_crowd_that_never_rests_loses_nothing(bench: Bench, seed: int, a
     assert not result.written.moment or result.rows in states
 
 
-async def test_a_directory_that_is_never_where_one_looks_is_set_aside_with_all_in_it(bench: Bench) -> None:
+async def test_a_directory_that_is_never_where_one_looks_is_set_aside_with_all_in_it(bench: CheckedNamespace) -> None:
     here, there = await bench.make_dir(ROOT, b"here"), await bench.make_dir(ROOT, b"there")
     moved = await bench.make_dir(here, b"moved")
     file = await bench.make(await bench.make_dir(moved, b"below"), b"file")
@@ -225,7 +227,7 @@ async def test_a_directory_that_is_never_where_one_looks_is_set_aside_with_all_i
 
 
 async def test_two_directories_that_are_each_seen_in_the_other_are_both_there(
-    bench: Bench, autojump_clock: Clock
+    bench: CheckedNamespace, autojump_clock: Clock
 ) -> None:
     ids = {name: await bench.make_dir(ROOT, name) for name in (b"a", b"b")}
     files = {await bench.make(where, b"file") for where in ids.values()}
@@ -251,7 +253,7 @@ async def test_two_directories_that_are_each_seen_in_the_other_are_both_there(
 
 
 async def test_a_file_that_flees_into_ever_new_directories_is_there(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
+    bench: CheckedNamespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(copy_module, "NEW_DIRECTORIES_MAX", 4)
     last = await bench.make_dir(ROOT, b"d")
@@ -270,7 +272,7 @@ async def test_a_file_that_flees_into_ever_new_directories_is_there(
 
 @pytest.mark.parametrize(("saves", "left_out"), [(5, 0), (CALLS_MAX, 1)])
 async def test_only_a_name_that_is_saved_before_each_reading_is_left_out(
-    bench: Bench, saves: int, left_out: int
+    bench: CheckedNamespace, saves: int, left_out: int
 ) -> None:
     file, done = await bench.make(ROOT, b"saved"), count()
 
@@ -286,7 +288,7 @@ async def test_only_a_name_that_is_saved_before_each_reading_is_left_out(
     assert (b"esaved" in result.rows[ROOT]) is not bool(left_out)
 
 
-async def test_a_file_stays_although_its_extended_attribute_goes_while_it_is_read(bench: Bench) -> None:
+async def test_a_file_stays_although_its_extended_attribute_goes_while_it_is_read(bench: CheckedNamespace) -> None:
     file = await bench.make(ROOT, b"file")
     await bench.service.setxattr(ROOT_USER, file, b"user.x", b"x")
 
@@ -299,7 +301,7 @@ async def test_a_file_stays_although_its_extended_attribute_goes_while_it_is_rea
     assert result.named(ROOT, b"file") == file
 
 
-async def test_extended_attributes_of_different_moments_still_load(bench: Bench) -> None:
+async def test_extended_attributes_of_different_moments_still_load(bench: CheckedNamespace) -> None:
     file, long = await bench.make(ROOT, b"file"), bytes(40_000)
 
     async def put(*pairs: tuple[bytes, bytes]) -> None:
@@ -314,7 +316,7 @@ async def test_extended_attributes_of_different_moments_still_load(bench: Bench)
     await (await walk(bench, act)).require_sound()
 
 
-async def test_a_file_that_gets_a_name_in_the_last_reading_is_no_fault(bench: Bench) -> None:
+async def test_a_file_that_gets_a_name_in_the_last_reading_is_no_fault(bench: CheckedNamespace) -> None:
     here, there = await bench.make_dir(ROOT, b"here"), await bench.make_dir(ROOT, b"there")
     moved, file = await bench.make_dir(here, b"moved"), await bench.make(ROOT, b"file")
     dodger = Dodger(bench, b"moved", here, there)
@@ -327,7 +329,7 @@ async def test_a_file_that_gets_a_name_in_the_last_reading_is_no_fault(bench: Be
     assert (await walk(bench, act)).written.mended == 0
 
 
-async def test_a_directory_that_is_moved_once_in_the_last_reading_is_no_fault(bench: Bench) -> None:
+async def test_a_directory_that_is_moved_once_in_the_last_reading_is_no_fault(bench: CheckedNamespace) -> None:
     here, there = await bench.make_dir(ROOT, b"here"), await bench.make_dir(ROOT, b"there")
     moved = await bench.make_dir(here, b"moved")
     await bench.make_dir(ROOT, b"once")
@@ -342,7 +344,7 @@ async def test_a_directory_that_is_moved_once_in_the_last_reading_is_no_fault(be
 
 
 async def test_a_file_with_a_name_in_a_new_directory_that_is_not_entered_is_no_fault(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
+    bench: CheckedNamespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(copy_module, "NEW_DIRECTORIES_MAX", 2)
     file, calls = await bench.make(ROOT, b"file"), count()
@@ -355,7 +357,7 @@ async def test_a_file_with_a_name_in_a_new_directory_that_is_not_entered_is_no_f
 
 
 async def test_a_file_with_all_the_names_that_it_can_have_survives_a_move(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
+    bench: CheckedNamespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The limit is 3 here.  One name is seen both where it was and where it goes."""
     for module in dump_loading, writing:
@@ -372,7 +374,7 @@ async def test_a_file_with_all_the_names_that_it_can_have_survives_a_move(
 
 
 async def test_directories_that_a_holder_had_queued_at_the_census_are_there_or_counted(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
+    bench: CheckedNamespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They were acknowledged before the scan began.  Replicas get them only when the first query asks for a flush."""
     monkeypatch.setattr(copy_module, "NEW_DIRECTORIES_MAX", 4)
@@ -381,34 +383,34 @@ async def test_directories_that_a_holder_had_queued_at_the_census_are_there_or_c
     assert written.names + written.left_out == 6
 
 
-async def deep(bench: Bench, where: int, size: int) -> None:
+async def deep(bench: CheckedNamespace, where: int, size: int) -> None:
     for _ in range(size):
         where = await bench.make_dir(where, b"d")
 
 
-async def wide(bench: Bench, where: int, size: int) -> None:
+async def wide(bench: CheckedNamespace, where: int, size: int) -> None:
     for number in range(size):
         await bench.make_dir(where, b"%d" % number)
 
 
-async def linked(bench: Bench, where: int, size: int) -> None:
+async def linked(bench: CheckedNamespace, where: int, size: int) -> None:
     file = await bench.make(where, b"file")
     for number in range(size):
         await bench.service.link(ROOT_USER, file, where, b"%d" % number)
 
 
-async def nameless(bench: Bench, where: int, size: int) -> None:
+async def nameless(bench: CheckedNamespace, where: int, size: int) -> None:
     await wide(bench, where, size)
     for number in range(size):
         bench.spoil.drop(where, b"%d" % number)
 
 
-async def deep_and_nameless(bench: Bench, where: int, size: int) -> None:
+async def deep_and_nameless(bench: CheckedNamespace, where: int, size: int) -> None:
     await deep(bench, where, size)
     bench.spoil.drop(where, b"d")
 
 
-async def deep_beside_new(bench: Bench, where: int, size: int) -> Act:
+async def deep_beside_new(bench: CheckedNamespace, where: int, size: int) -> Act:
     await deep(bench, where, size)
     calls = count()
     return lambda *_: wide(bench, where, 0 if next(calls) else size)
@@ -449,7 +451,7 @@ class Shelf(dict[bytes, bytes]):
         return [self[name] for name in names]
 
 
-async def test_a_quiet_tree_comes_out_of_the_table_as_it_went_in(bench: Bench) -> None:
+async def test_a_quiet_tree_comes_out_of_the_table_as_it_went_in(bench: CheckedNamespace) -> None:
     ids = await grow(bench)
     await write(bench, await bench.make(ids["deep"], b"written"), 5 << 20)
     result = await walk(bench, still_s=0.0)

@@ -1,13 +1,13 @@
 """What was dumped and loaded is the same tree, row by row."""
 
 from qunfs.objects.ids import ROOT
-from tests.dump.conftest import dump, grow, load, new_core, tree_of
-from tests.fsck.conftest import Bench
-from tests.nfs.conftest import ROOT_USER
-from tests.nfs.tree import check_tree
+from tests.support.damage import CheckedNamespace
+from tests.support.dumps import dump, grow, load, new_core, tree_of
+from tests.support.metadata import ROOT_USER
+from tests.support.tree_invariants import check_tree
 
 
-async def test_a_hostile_tree_survives(bench: Bench) -> None:
+async def test_a_hostile_tree_survives(bench: CheckedNamespace) -> None:
     await grow(bench)
     data, written = await dump(bench)
     assert (written.left_out, written.mended) == (0, 0)
@@ -18,7 +18,7 @@ async def test_a_hostile_tree_survives(bench: Bench) -> None:
         check_tree(other.state)
 
 
-async def test_an_empty_tree_survives(bench: Bench) -> None:
+async def test_an_empty_tree_survives(bench: CheckedNamespace) -> None:
     data, written = await dump(bench)
     assert (written.directories, written.files, written.names) == (1, 0, 0)
     other = new_core()
@@ -27,7 +27,7 @@ async def test_an_empty_tree_survives(bench: Bench) -> None:
     assert tree_of(other).keys() == {ROOT}
 
 
-async def test_a_file_with_notes_is_kept_without_them(bench: Bench) -> None:
+async def test_a_file_with_notes_is_kept_without_them(bench: CheckedNamespace) -> None:
     file = await bench.make(ROOT, b"f")
     before, other = tree_of(bench.core), new_core()
     assert (await bench.service.note(ROOT_USER, file, loss=5, pause_ms=1)).obj_attributes.loss

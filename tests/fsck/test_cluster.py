@@ -28,6 +28,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.objects.state import unpack_attributes, unpack_header
 from qunfs.protocol.model.operation import Credentials
 from qunfs.server.disk_rows import DiskRows
+from tests.support.busy_tree import work
 from tests.support.clusters import running
 from tests.support.programs import done, qunfs
 
@@ -131,32 +132,6 @@ def without_name(name: bytes) -> Spoilt:
 def gone(rows: Mapping[bytes, bytes]) -> Mapping[bytes, bytes | None]:
     """Nothing is left that methods see."""
     return {key: None for key in rows if key >= b"\x01"}
-
-
-def work(at: Path, seed: int, steps: int) -> None:
-    """Make, move, link and remove at random."""
-    chance = random.Random(seed)
-    for step in range(steps):
-        where, to = (at.joinpath(*[f"n{chance.randrange(4)}" for _ in range(chance.randrange(3))]) for _ in range(2))
-        path, new = where / f"n{chance.randrange(4)}", to / f"n{chance.randrange(4)}"
-        act = chance.randrange(7)
-        try:
-            if act == 0:
-                path.mkdir()
-            elif act == 1:
-                path.write_bytes(b"x" * chance.randrange(9000))
-            elif act == 2:
-                os.link(path, new)
-            elif act == 3:
-                path.unlink()
-            elif act == 4:
-                path.rmdir()
-            elif act == 5:
-                path.symlink_to(f"to {step}")
-            else:
-                path.rename(new)
-        except OSError:
-            continue
 
 
 def test_after_heavy_use_there_is_nothing_to_find(six: Cluster) -> None:

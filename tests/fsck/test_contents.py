@@ -9,8 +9,8 @@ from qunfs.objects.ids import ROOT
 from qunfs.vfs import power_cuts
 from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.power_cuts import PowerCuts
-from tests.fsck.conftest import Bench
-from tests.nfs.conftest import ROOT_USER
+from tests.support.damage import CheckedNamespace
+from tests.support.metadata import ROOT_USER
 
 OTHER_STORE = bytes(range(16))
 
@@ -36,12 +36,14 @@ def folder(tmp_path: Path) -> Folder:
     return Folder(tmp_path / "contents")
 
 
-async def written(bench: Bench, obj: int, size: int, store: bytes) -> None:
+async def written(bench: CheckedNamespace, obj: int, size: int, store: bytes) -> None:
     got = await bench.service.setattr(ROOT_USER, obj, sattr3(size=size, wrote=True, store=store))
     assert got.status is nfsstat3.NFS3_OK
 
 
-async def test_contents_that_belong_together_are_no_faults(bench: Bench, tree: dict[str, int], folder: Folder) -> None:
+async def test_contents_that_belong_together_are_no_faults(
+    bench: CheckedNamespace, tree: dict[str, int], folder: Folder
+) -> None:
     await written(bench, tree["f"], 5, folder.identity)
     folder.put(tree["f"], b"hello")
     folder.put(tree["g"], b"written, and the mount was killed before it could say so")
@@ -55,7 +57,7 @@ async def test_contents_that_belong_together_are_no_faults(bench: Bench, tree: d
 
 @pytest.mark.parametrize("why", ["removed", "never", "taken over", "symlink"])
 async def test_contents_of_no_file_are_moved_aside(
-    bench: Bench, tree: dict[str, int], folder: Folder, why: str
+    bench: CheckedNamespace, tree: dict[str, int], folder: Folder, why: str
 ) -> None:
     obj = tree["g"]
     if why == "removed":
@@ -80,7 +82,7 @@ async def test_contents_of_no_file_are_moved_aside(
 
 
 async def test_missing_contents_are_told_of_and_nothing_is_truncated(
-    bench: Bench, tree: dict[str, int], folder: Folder
+    bench: CheckedNamespace, tree: dict[str, int], folder: Folder
 ) -> None:
     await written(bench, tree["g"], 5, folder.identity)
     report = await bench.check(contents=folder.path, repair=True)
@@ -92,7 +94,7 @@ async def test_missing_contents_are_told_of_and_nothing_is_truncated(
 
 @pytest.mark.parametrize("is_cut", [False, True])
 async def test_short_contents_are_a_fault_unless_a_power_cut_explains_them(
-    bench: Bench, tree: dict[str, int], folder: Folder, monkeypatch: pytest.MonkeyPatch, is_cut: bool
+    bench: CheckedNamespace, tree: dict[str, int], folder: Folder, monkeypatch: pytest.MonkeyPatch, is_cut: bool
 ) -> None:
     await written(bench, tree["g"], 5, folder.identity)
     folder.put(tree["g"], b"hel")
@@ -106,7 +108,9 @@ async def test_short_contents_are_a_fault_unless_a_power_cut_explains_them(
         assert (faults, report.notes) == ([("file-with-short-contents", "/a/g", "left")], [])
 
 
-async def test_what_is_not_named_like_contents_is_nobodys(bench: Bench, tree: dict[str, int], folder: Folder) -> None:
+async def test_what_is_not_named_like_contents_is_nobodys(
+    bench: CheckedNamespace, tree: dict[str, int], folder: Folder
+) -> None:
     for name in ("00/x", "00/" + "0" * 16, "ab/" + "f" * 16, "01/" + f"{ROOT:016x}"):
         path = folder.path / "data" / name
         path.parent.mkdir(exist_ok=True)
@@ -115,7 +119,9 @@ async def test_what_is_not_named_like_contents_is_nobodys(bench: Bench, tree: di
     assert (report.faults, report.contents) == ([], 0)
 
 
-async def test_a_stray_file_among_the_folders_ends_nothing(bench: Bench, tree: dict[str, int], folder: Folder) -> None:
+async def test_a_stray_file_among_the_folders_ends_nothing(
+    bench: CheckedNamespace, tree: dict[str, int], folder: Folder
+) -> None:
     path = folder.put(bench.spoil.fresh(), b"bytes")
     (folder.path / "data" / "00stray").write_bytes(b"?")
     report = await bench.check(contents=folder.path, repair=True)
@@ -123,7 +129,9 @@ async def test_a_stray_file_among_the_folders_ends_nothing(bench: Bench, tree: d
     assert (report.contents, report.left) == (1, 0)
 
 
-async def test_what_lies_aside_already_is_not_overwritten(bench: Bench, tree: dict[str, int], folder: Folder) -> None:
+async def test_what_lies_aside_already_is_not_overwritten(
+    bench: CheckedNamespace, tree: dict[str, int], folder: Folder
+) -> None:
     obj = bench.spoil.fresh()
     texts = [b"first", b"second", b"third"]
     for text in texts:
@@ -135,7 +143,9 @@ async def test_what_lies_aside_already_is_not_overwritten(bench: Bench, tree: di
     assert (aside / f"{obj:016x}").read_bytes() == b"first"
 
 
-async def test_a_name_that_leads_nowhere_is_not_free(bench: Bench, tree: dict[str, int], folder: Folder) -> None:
+async def test_a_name_that_leads_nowhere_is_not_free(
+    bench: CheckedNamespace, tree: dict[str, int], folder: Folder
+) -> None:
     obj = bench.spoil.fresh()
     aside = folder.path / "lost+found"
     aside.mkdir()
@@ -146,7 +156,9 @@ async def test_a_name_that_leads_nowhere_is_not_free(bench: Bench, tree: dict[st
     assert (aside / f"{obj:016x}").is_symlink()
 
 
-async def test_a_folder_in_use_is_left_alone_with_a_word(bench: Bench, tree: dict[str, int], folder: Folder) -> None:
+async def test_a_folder_in_use_is_left_alone_with_a_word(
+    bench: CheckedNamespace, tree: dict[str, int], folder: Folder
+) -> None:
     path = folder.put(bench.spoil.fresh(), b"bytes")
     mounted = ContentStore(folder.path)
     try:
@@ -158,7 +170,9 @@ async def test_a_folder_in_use_is_left_alone_with_a_word(bench: Bench, tree: dic
     assert path.exists()
 
 
-async def test_no_folder_is_made_where_there_is_none(bench: Bench, tree: dict[str, int], tmp_path: Path) -> None:
+async def test_no_folder_is_made_where_there_is_none(
+    bench: CheckedNamespace, tree: dict[str, int], tmp_path: Path
+) -> None:
     report = await bench.check(contents=tmp_path / "none")
     assert report.notes == ["no contents folder to check"]
     assert not (tmp_path / "none").exists()

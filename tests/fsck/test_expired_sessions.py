@@ -10,7 +10,7 @@ from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 from qunfs.scan.object_lists import list_namespace
 from qunfs.scan.walk import SUPERUSER
-from tests.fsck import yard as yards
+from tests.support import scan_harness as yards
 
 
 async def test_idle_objects_that_hold_much_get_an_update(monkeypatch):

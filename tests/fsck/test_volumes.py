@@ -5,19 +5,15 @@ import pytest
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.fsck_methods import ASIDE, LOST_AND_FOUND, lost_name
 from qunfs.objects.ids import ROOT
-from tests.fsck.conftest import Bench
-from tests.fsck.indexes import DIRECTORY, FILE
-from tests.nfs.conftest import ROOT_USER
-
-
-async def make_volume(bench: Bench, name: bytes = b"v") -> int:
-    top = await bench.make_dir(ROOT, name)
-    assert (await bench.service.make_volume(ROOT_USER, top)).status is nfsstat3.NFS3_OK
-    return top
+from tests.support.damage import CheckedNamespace, make_volume
+from tests.support.index_damage import DIRECTORY, FILE
+from tests.support.metadata import ROOT_USER
 
 
 @pytest.mark.parametrize(("home", "at"), [("/v", ""), ("", "/v"), ("/v", "/w"), ("/w", "/v/lost+found")])
-async def test_a_name_across_a_border_is_reported_with_a_remedy_that_works(bench: Bench, home: str, at: str) -> None:
+async def test_a_name_across_a_border_is_reported_with_a_remedy_that_works(
+    bench: CheckedNamespace, home: str, at: str
+) -> None:
     ids = {"": ROOT, "/v": await make_volume(bench), "/w": await make_volume(bench, b"w")}
     ids["/v/lost+found"] = await bench.make_dir(ids["/v"], LOST_AND_FOUND)
     bench.spoil.enter(ids[at], b"f", await bench.make(ids[home], b"f"), FILE)
@@ -30,7 +26,7 @@ async def test_a_name_across_a_border_is_reported_with_a_remedy_that_works(bench
 
 
 @pytest.mark.parametrize("what", ["file", "directory", "cycle", "loop"])
-async def test_recovered_objects_can_only_move_back_into_their_volume(bench: Bench, what: str) -> None:
+async def test_recovered_objects_can_only_move_back_into_their_volume(bench: CheckedNamespace, what: str) -> None:
     top, other = await make_volume(bench), await make_volume(bench, b"w")
     obj = await (bench.make if what == "file" else bench.make_dir)(top, b"x")
     bench.spoil.drop(top, b"x")
@@ -48,7 +44,7 @@ async def test_recovered_objects_can_only_move_back_into_their_volume(bench: Ben
     assert await bench.found() == []
 
 
-async def test_a_volume_is_not_used_as_lost_and_found(bench: Bench) -> None:
+async def test_a_volume_is_not_used_as_lost_and_found(bench: CheckedNamespace) -> None:
     top, _ = await make_volume(bench, LOST_AND_FOUND), await bench.make(ROOT, b"f")
     bench.spoil.drop(ROOT, b"f")
     (fault,) = (await bench.check(repair=True)).faults

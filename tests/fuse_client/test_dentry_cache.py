@@ -23,8 +23,8 @@ from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.files import FileTable
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.name_cache import NameCache
-from tests.fuse.namespace import SERVERS, new_core
-from tests.fuse.samples import FIELDS
+from tests.support.journal_samples import FIELDS
+from tests.support.served_namespace import SERVERS, new_core
 
 WHO, THREAD = Credentials(0, 0), 1 << 30
 GUARDED = createmode3.GUARDED

@@ -9,9 +9,9 @@ from qunfs.health import direct_queries
 from qunfs.host import processes
 from qunfs.net.reactor import Reactor
 from qunfs.protocol.model.errors import LocalError
+from tests.support.commands import ASYNC, here, restart_with_a_wrong_clock, told
 from tests.support.programs import eventually
-from tests.upkeep.house import House, User
-from tests.watching.tools import ASYNC, here, restart_with_a_wrong_clock, told
+from tests.support.upkeep_cluster import UpkeepCluster, User
 
 pytestmark = pytest.mark.full
 
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.full
 def house(monkeypatch):
     monkeypatch.setattr(direct_queries, "TIMEOUT_S", 60.0)
     with temporary_replicas(1, "async", contents="replicated") as system:
-        house = House(system.cluster)
+        house = UpkeepCluster(system.cluster)
         house.do(User.write, b"file", b"contents")
         yield house
 

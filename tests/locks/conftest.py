@@ -1,6 +1,5 @@
 """In-process lock clients with file layers, on an in-memory namespace and trio's clock."""
 
-import errno
 import itertools
 import os
 import random
@@ -9,7 +8,6 @@ import pytest
 import trio
 
 from qunfs.blocks.encrypted_store import EncryptedStore
-from qunfs.locks.ranges import END, Kind, Lock
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
@@ -20,10 +18,9 @@ from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.lock_coherence import FileLocks, LockerIdentity
 from qunfs.vfs.replication import RunningBlockAccess
-from tests.contents.conftest import ALICE, SEAL, SUPERUSER, Blocks
-from tests.fuse.namespace import new_core
-
-TRIP_S = 0.001
+from tests.locks.lockers import TRIP_S
+from tests.support.file_layers import ALICE, SEAL, SUPERUSER, Blocks
+from tests.support.served_namespace import new_core
 
 
 class Link:
@@ -65,7 +62,7 @@ class NoPages:
     async def send_mapped(self, file): ...
 
 
-class Site:
+class LockClient:
     """One client with a locker and a file layer, like a mount without FUSE."""
 
     def __init__(self, core, store, blocks, nursery, place):
@@ -96,16 +93,6 @@ class Site:
             await self.layer.release(handle)
 
 
-def lock(obj, owner=1, start=0, end=END, *, shared=False, kind=Kind.RECORD):
-    return Lock(obj, owner, start, end, not shared, kind, pid=owner)
-
-
-async def fails(awaitable, number=errno.EIO):
-    with pytest.raises(OSError) as raised:  # noqa: PT011
-        await awaitable
-    assert raised.value.errno == number
-
-
 @pytest.fixture
 def clock(autojump_clock):
     """A short name for ``autojump_clock``. pytest-trio only sees a clock among the test's own arguments."""
@@ -126,7 +113,7 @@ async def site(tmp_path, nursery, blocks):
         own = core.other_client(number)
         own.client = client or number
         stores.append(ContentStore(tmp_path / str(number)))
-        return Site(own, stores[-1], blocks, nursery, place or bytes([number]) * 8)
+        return LockClient(own, stores[-1], blocks, nursery, place or bytes([number]) * 8)
 
     yield make
     for store in stores:

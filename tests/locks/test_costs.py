@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from qunfs.nfs.types import sattr3
-from tests.contents.conftest import ALICE
-from tests.locks.conftest import lock
+from tests.locks.lockers import lock
+from tests.support.file_layers import ALICE
 
 
 class Dropped(list):

@@ -21,9 +21,8 @@ from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.lock_coherence import TrioRuntime
-from tests.contents.conftest import ALICE, BOB
-from tests.locks.conftest import TRIP_S, fails, lock
-from tests.locks.test_rules import revoke
+from tests.locks.lockers import TRIP_S, fails, lock, revoke
+from tests.support.file_layers import ALICE, BOB
 
 
 def raw_claim(site, **rest):

@@ -19,10 +19,10 @@ import pytest
 
 from qunfs.cluster.config_updates import add_client
 from qunfs.host import mounts
-from tests.contents.machines import PATIENCE_S, opened, run, running
-from tests.fuse.conftest import refused
 from tests.locks import holder
 from tests.support.programs import QUNFS, stopped
+from tests.support.replicated_cluster import PATIENCE_S, opened, run, running
+from tests.support.syscalls import refused
 
 pytestmark = pytest.mark.long
 

@@ -22,11 +22,10 @@ from qunfs.protocol.model.lease import LEASE_TYPE, new_lease
 from qunfs.protocol.model.operation import Call, Context, Credentials
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.store.interface import NO_ROWS, Overlay
-from tests.contents.conftest import ALICE, BOB
-from tests.delegation.calls import DIR, FILE, USER, chmod, create, file, lookup, remove, setxattr
-from tests.delegation.stage import Stage
-from tests.locks.conftest import lock
-from tests.locks.test_rules import claims_on, revoke
+from tests.locks.lockers import claims_on, lock, revoke
+from tests.support.delegation_calls import DIR, FILE, USER, chmod, create, file, lookup, remove, setxattr
+from tests.support.delegation_harness import DelegationHarness
+from tests.support.file_layers import ALICE, BOB
 
 LOCKED, PUBLIC = file(7), file(9)
 STRANGER = Credentials(1500, 1500)
@@ -57,7 +56,7 @@ def under(claim, call, known=0):
 
 @pytest.fixture
 def stage():
-    made = Stage()
+    made = DelegationHarness()
     assert made.other.do(create(ROOT, b"locked", LOCKED)).ok
     return made
 

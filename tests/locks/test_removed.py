@@ -16,9 +16,8 @@ from qunfs.objects.locks import CLIENT_CLAIMS_MAX, END, HELD_MAX, HOST_BYTES_MAX
 from qunfs.objects.state import CLAIM_ROWS, NAMELESS_ROW
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import FINAL_KEY
-from tests.contents.conftest import ALICE, BOB, SUPERUSER
-from tests.locks.conftest import fails, lock
-from tests.locks.test_rules import claims_on
+from tests.locks.lockers import claims_on, fails, lock
+from tests.support.file_layers import ALICE, BOB, SUPERUSER
 
 
 async def remove(site, name=b"f"):

@@ -20,7 +20,7 @@ import pytest
 import pytest_trio.plugin
 
 import qunfs.server.service
-import tests.protocol.scripted
+import tests.simulation.scripted
 from tests.mutants.mutant import Mutant
 from tests.mutants.patching import PatchPointMoved
 from tests.simulation.runner import run
@@ -34,7 +34,7 @@ SEEDS_S: Final = 45.0
 SEEDS_WAIT_S: Final = 120.0
 """Timeout for all simulator runs of a mutant.  One run takes half a second, so a hang counts as a kill."""
 MODES: Final = ("safety", "liveness")
-IMPORTED_ONCE: Final = (hypothesis, pytest_trio.plugin, qunfs.server.service, tests.protocol.scripted)
+IMPORTED_ONCE: Final = (hypothesis, pytest_trio.plugin, qunfs.server.service, tests.simulation.scripted)
 """Modules imported before forking, so that each child does not have to import them."""
 NEEDLESS: Final = ("cacheprovider", "unraisableexception", "threadexception", "terminalreporter", "junitxml", "doctest")
 """Pytest plugins that are disabled because they cost time and do not affect the result."""

@@ -15,21 +15,21 @@ from qunfs.net.limits import NetworkLimits
 from qunfs.net.tcp import CUT
 from qunfs.net.tls import Peer
 from qunfs.server import service
-from tests.net.conftest import HANG_SECONDS, Bench
 from tests.support.cuts import deafen, hear
+from tests.support.reactors import HANG_SECONDS, PeerFactory
 
 pytestmark = pytest.mark.long
 
 
 @pytest.fixture
-def bench(cluster: Cluster) -> Iterator[Bench]:
+def bench(cluster: Cluster) -> Iterator[PeerFactory]:
     """TCP alone."""
-    bench = Bench(cluster)
+    bench = PeerFactory(cluster)
     with bench.stack:
         yield bench
 
 
-def looking(bench: Bench, condition: Callable[[], object], *parties: Any) -> None:
+def looking(bench: PeerFactory, condition: Callable[[], object], *parties: Any) -> None:
     """Each wake-up looks for cuts; no handshake may be under way, for its time would be over at once."""
 
     def is_so() -> object:
@@ -49,12 +49,12 @@ def tcp_info(connection: Connection) -> TcpInfo:
     return TcpInfo(*connection._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 5)[2:])
 
 
-def one_look(bench: Bench, party: Any) -> None:
+def one_look(bench: PeerFactory, party: Any) -> None:
     bench.now += 2 * reactor.LOOK_S
     party.poll()
 
 
-def test_cut_connections_end_whether_used_or_idle_and_one_that_is_not_read_stays(bench: Bench) -> None:
+def test_cut_connections_end_whether_used_or_idle_and_one_that_is_not_read_stays(bench: PeerFactory) -> None:
     server, client = bench.server(0), bench.client()
     (used, far_used), (idle, far_idle), (unread, far_unread) = [bench.connect(client, server) for _ in range(3)]
     far_unread.pause(True)
@@ -68,7 +68,7 @@ def test_cut_connections_end_whether_used_or_idle_and_one_that_is_not_read_stays
     assert unread.backlog()
 
 
-def test_an_idle_connection_outlasts_a_few_lost_packets_and_a_full_one_ends_by_then(bench: Bench) -> None:
+def test_an_idle_connection_outlasts_a_few_lost_packets_and_a_full_one_ends_by_then(bench: PeerFactory) -> None:
     server, client = bench.server(0), bench.client()
     (idle, far_idle), (full, far_full) = [bench.connect(client, server) for _ in range(2)]
     for _ in range(16):
@@ -85,7 +85,7 @@ def test_an_idle_connection_outlasts_a_few_lost_packets_and_a_full_one_ends_by_t
     assert full.closed
 
 
-def test_who_waits_for_a_reply_hears_that_the_other_end_has_given_up(bench: Bench) -> None:
+def test_who_waits_for_a_reply_hears_that_the_other_end_has_given_up(bench: PeerFactory) -> None:
     """Its own request has arrived, so that it has nothing to send again; and the other's farewell is lost."""
     server, client = bench.server(0), bench.client()
     near, far = bench.connect(client, server)
@@ -99,7 +99,7 @@ def test_who_waits_for_a_reply_hears_that_the_other_end_has_given_up(bench: Benc
     assert (server.closed[0][1], client.payloads) == (CUT, [])
 
 
-def stalled_call(bench: Bench) -> tuple[Any, Any, socket.socket, int]:
+def stalled_call(bench: PeerFactory) -> tuple[Any, Any, socket.socket, int]:
     """Server, client, the listening socket, and the port of a call that has not come through."""
     server, client = bench.server(0), bench.client()
     (listener,) = server.reactor._listeners
@@ -109,7 +109,7 @@ def stalled_call(bench: Bench) -> tuple[Any, Any, socket.socket, int]:
     return server, client, listener, handshake._socket.getsockname()[1]
 
 
-def test_a_call_without_answer_is_made_again_before_its_time_is_over(bench: Bench) -> None:
+def test_a_call_without_answer_is_made_again_before_its_time_is_over(bench: PeerFactory) -> None:
     server, client, listener, first = stalled_call(bench)
     watched = len(client.reactor._callbacks)
     for _ in range(3):
@@ -120,7 +120,7 @@ def test_a_call_without_answer_is_made_again_before_its_time_is_over(bench: Benc
     assert (client.calls, len(client.reactor._callbacks)) == (["connected"], watched)
 
 
-def test_the_first_call_still_counts_where_the_way_is_long(bench: Bench) -> None:
+def test_the_first_call_still_counts_where_the_way_is_long(bench: PeerFactory) -> None:
     server, client, listener, first = stalled_call(bench)
     watched = len(client.reactor._callbacks)
     one_look(bench, client)
@@ -129,7 +129,7 @@ def test_the_first_call_still_counts_where_the_way_is_long(bench: Bench) -> None
     assert (client.calls, len(client.reactor._callbacks)) == (["connected"], watched)
 
 
-def test_a_cut_in_the_middle_of_a_handshake_ends_it(bench: Bench) -> None:
+def test_a_cut_in_the_middle_of_a_handshake_ends_it(bench: PeerFactory) -> None:
     client = bench.client()
     client.reactor.network = NetworkLimits(handshake_seconds_max=1e9)
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -141,7 +141,7 @@ def test_a_cut_in_the_middle_of_a_handshake_ends_it(bench: Bench) -> None:
 
 
 @pytest.mark.pure
-def test_a_name_server_that_is_cut_off_holds_up_no_call(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_name_server_that_is_cut_off_holds_up_no_call(bench: PeerFactory, monkeypatch: pytest.MonkeyPatch) -> None:
     look_up, answers = reactor._look_up, threading.Event()
 
     def by_name(host: str, port: int, flags: int) -> Any:

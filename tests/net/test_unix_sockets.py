@@ -19,7 +19,7 @@ from qunfs.net.tls import TlsChannel, TlsIdentity, make_contexts
 from qunfs.net.unix_sockets import NAME, LocalListener, call_locally, is_trusted
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from tests.net.conftest import received_now, shake_hands
+from tests.support.reactors import received_now, shake_hands
 
 SOMEBODY = 12345
 """A user other than the tests'."""

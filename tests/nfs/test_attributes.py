@@ -14,8 +14,8 @@ from qunfs.nfs.types import (
     sattr3,
 )
 from qunfs.protocol.model.operation import Credentials
-from tests.nfs.conftest import ALICE, BOB, CAROL, ROOT_USER
 from tests.support.local_qu import START_NS
+from tests.support.metadata import ALICE, BOB, CAROL, ROOT_USER
 
 OK, PERM, ACCES = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_PERM, nfsstat3.NFS3ERR_ACCES
 ALL = 0x3F

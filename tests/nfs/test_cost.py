@@ -21,8 +21,8 @@ from qunfs.objects.state import (
     pack_entry,
 )
 from qunfs.protocol.model.operation import TYPE_KEY
-from tests.nfs.conftest import ROOT_USER, N
 from tests.support.local_qu import START_NS
+from tests.support.metadata import ROOT_USER, N
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 
 SMALL, LARGE = 100, 100_000

@@ -7,8 +7,8 @@ import trio
 from qunfs.nfs.calls import ATTEMPTS, Reply
 from qunfs.nfs.types import createmode3, nfsstat3, sattr3
 from qunfs.protocol.model.operation import Answer
-from tests.nfs.conftest import ALICE, ROOT_USER
-from tests.nfs.tree import check_tree
+from tests.support.metadata import ALICE, ROOT_USER
+from tests.support.tree_invariants import check_tree
 
 OK = nfsstat3.NFS3_OK
 

@@ -1,6 +1,6 @@
 from qunfs.nfs.types import COOKIE_VERIFIER, ftype3, nfsstat3, sattr3
 from qunfs.objects.ids import is_directory
-from tests.nfs.conftest import ALICE, BOB, ROOT_USER
+from tests.support.metadata import ALICE, BOB, ROOT_USER
 
 OK = nfsstat3.NFS3_OK
 

@@ -11,7 +11,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_EXCHANGE, createmode3, nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
-from tests.fuse.namespace import SERVERS, new_core
+from tests.support.served_namespace import SERVERS, new_core
 
 WHO = Credentials(0, 0)
 STEPS = {

@@ -3,8 +3,8 @@ import pytest
 from qunfs.nfs.types import createmode3, ftype3, nfsstat3, sattr3
 from qunfs.objects.codes import LINK_MAX
 from qunfs.objects.state import ATTRIBUTES_ROW, pack_entry, unpack_attributes
-from tests.nfs.conftest import ALICE, BOB, CAROL, ROOT_USER, N
-from tests.nfs.tree import check_tree
+from tests.support.metadata import ALICE, BOB, CAROL, ROOT_USER, N
+from tests.support.tree_invariants import check_tree
 
 OK, PERM, ACCES = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_PERM, nfsstat3.NFS3ERR_ACCES
 IO, NOENT, EXIST, STALE, INVAL = (

@@ -15,9 +15,9 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, nfsstat3, sattr3
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
-from tests.nfs.conftest import ROOT_USER as U
-from tests.simulation.clock import WALL_ORIGIN_NS
+from tests.support.metadata import ROOT_USER as U
 from tests.support.replicated_qu import Replicas, ReplicatedQu
+from tests.support.simulated_clock import WALL_ORIGIN_NS
 
 pytestmark = pytest.mark.long
 
@@ -32,7 +32,7 @@ class Asked(Replicas):
         super().carry(server, origin, payload)
 
 
-class House:
+class TwoClients:
     """Two clients of one group of replicas."""
 
     def __init__(self, seed, b=1):
@@ -127,7 +127,7 @@ class House:
 @pytest.mark.parametrize("b", [1, 2])
 async def test_trees_are_worked_on_without_fetching(b):
     """But what has happened to their tops in the root, when something is first made in them or they go."""
-    house = House(1, b)
+    house = TwoClients(1, b)
     trees = [await house.tree(20, NEAR_MAX, 3) for _ in range(4)]
     for parents, files in trees:
         await house.move_and_link(parents, files, 30)
@@ -140,7 +140,7 @@ async def test_trees_are_worked_on_without_fetching(b):
 
 async def test_directories_with_many_others_in_them_cost_little_more():
     """Files move between any two of a tree, every third of which has its parent's preferred quorum."""
-    house = House(2)
+    house = TwoClients(2)
     parents, files = await house.tree(40, 12, 3)
     await house.move_and_link(parents, files, 60)
     await house.remove_all(parents, files)
@@ -150,7 +150,7 @@ async def test_directories_with_many_others_in_them_cost_little_more():
 
 async def test_mail_moves_on_without_fetching():
     """But once for each directory whose preferred quorum is not its parent's, which that parent's MKDIR went to."""
-    house = House(2)
+    house = TwoClients(2)
     await house.mail(12, 6, house.first)
     assert house.ops > 300
     assert house.syncs <= 12
@@ -158,7 +158,7 @@ async def test_mail_moves_on_without_fetching():
 
 async def test_clients_in_turn_have_nobody_fetch_anything():
     """A client that finds that others have been there goes on with those who know."""
-    house = House(3)
+    house = TwoClients(3)
     await house.mail(12, 6, house.second)
     assert house.cores[0].client.counters["retries"] > 50
     assert house.syncs <= 12
@@ -166,7 +166,7 @@ async def test_clients_in_turn_have_nobody_fetch_anything():
 
 async def test_files_pass_from_tree_to_tree_and_little_is_fetched():
     """Three directories of three preferred quorums: what comes through them ends up at one that has all of it."""
-    house = House(4)
+    house = TwoClients(4)
     first, second, third = await house.apart(3)
     files = {b"%d" % i: await house.create(first, b"%d" % i) for i in range(20)}
     before = house.syncs
@@ -178,7 +178,7 @@ async def test_files_pass_from_tree_to_tree_and_little_is_fetched():
 
 async def test_whoever_replaces_files_of_another_tree_has_each_fetched_once():
     """No quorum has both files: each is where its own directory was."""
-    house = House(5)
+    house = TwoClients(5)
     first, second = await house.apart(2)
     pairs = [(await house.create(first, b"%d" % i), await house.create(second, b"%d" % i)) for i in range(10)]
     before = house.syncs
@@ -190,7 +190,7 @@ async def test_whoever_replaces_files_of_another_tree_has_each_fetched_once():
 @pytest.mark.parametrize("seed", range(3))
 async def test_the_work_on_one_large_tree_is_everybody_s(seed):
     """Nobody has much more to do than the average, which is q/n of the requests, though all is in one tree."""
-    house = House(seed)
+    house = TwoClients(seed)
     await house.tree(156, 12, 1)
     shares = [house.requests[server] / house.requests.total() for server in range(house.n)]
     assert max(shares) <= 1.15 / house.n
@@ -198,7 +198,7 @@ async def test_the_work_on_one_large_tree_is_everybody_s(seed):
 
 
 async def test_the_first_directories_in_a_directory_share_its_quorum_and_further_ones_do_not():
-    house = House(7)
+    house = TwoClients(7)
     top = await house.mkdir(ROOT, b"top")
     made = [await house.mkdir(top, b"%d" % i) for i in range(40)]
     assert {directory % house.n for directory in made[:NEAR_MAX]} == {top % house.n}
@@ -206,14 +206,14 @@ async def test_the_first_directories_in_a_directory_share_its_quorum_and_further
 
 
 async def test_directories_in_the_root_have_all_quorums():
-    house = House(8)
+    house = TwoClients(8)
     made = [await house.mkdir(ROOT, b"%d" % i) for i in range(40)]
     assert {directory % house.n for directory in made} == set(range(house.n))
 
 
 async def test_who_comes_later_sees_how_many_directories_there_are():
     """By looking the name up first, as a mount does."""
-    house = House(9)
+    house = TwoClients(9)
     top = await house.mkdir(ROOT, b"top")
     for i in range(NEAR_MAX):
         await house.mkdir(top, b"%d" % i)
@@ -226,7 +226,7 @@ async def test_who_comes_later_sees_how_many_directories_there_are():
 
 
 async def test_where_directories_have_gone_new_ones_share_the_quorum_again():
-    house = House(10)
+    house = TwoClients(10)
     top = await house.mkdir(ROOT, b"top")
     made = [await house.mkdir(top, b"%d" % i) for i in range(NEAR_MAX + 2)]
     for i, directory in enumerate(made):
@@ -237,7 +237,7 @@ async def test_where_directories_have_gone_new_ones_share_the_quorum_again():
 
 async def test_no_more_directories_are_remembered_than_are_allowed(monkeypatch):
     monkeypatch.setattr("qunfs.nfs.calls._FULL_KEPT", 3)
-    house = House(11)
+    house = TwoClients(11)
     for i in range(5):
         top = await house.mkdir(ROOT, b"top%d" % i)
         for k in range(NEAR_MAX):
@@ -247,7 +247,7 @@ async def test_no_more_directories_are_remembered_than_are_allowed(monkeypatch):
 
 
 async def test_without_spreading_only_the_root_has_directories_of_other_quorums():
-    house = House(12)
+    house = TwoClients(12)
     service = MetadataService(house.cores[0], house.n, house.chance.getrandbits, spreads=False)
     tops = [await house.mkdir(ROOT, b"%d" % i, service) for i in range(20)]
     below = [await house.mkdir(tops[0], b"%d" % i, service) for i in range(20)]

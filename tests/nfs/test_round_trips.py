@@ -8,9 +8,9 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, RENAME_EXCHANGE, createmode3, ftype3, nfsstat3, sattr3
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY
-from tests.nfs.conftest import ROOT_USER, N
-from tests.simulation.clock import WALL_ORIGIN_NS
+from tests.support.metadata import ROOT_USER, N
 from tests.support.replicated_qu import Replicas, ReplicatedQu
+from tests.support.simulated_clock import WALL_ORIGIN_NS
 
 UNCHECKED, GUARDED, EXCLUSIVE = createmode3.UNCHECKED, createmode3.GUARDED, createmode3.EXCLUSIVE
 U = ROOT_USER
@@ -18,7 +18,7 @@ SEED = 7
 """One with which the directories in the root have three preferred quorums, none of them the root's."""
 
 
-class House:
+class CountingClient:
     """A client at work in a tree: directories, files and a symlink."""
 
     def __init__(self):
@@ -144,7 +144,7 @@ def test_every_procedure_is_in_the_table():
 
 @pytest.mark.parametrize("case", CASES)
 async def test_the_table_is_right(case):
-    house = House()
+    house = CountingClient()
     await house.settle()
     core = house.stranger if "not used before" in case else house.core
     core.calls.clear()

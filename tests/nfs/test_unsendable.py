@@ -9,8 +9,8 @@ from qunfs.nfs.types import COOKIE_VERIFIER, createmode3, ftype3, nfsstat3, satt
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
-from tests.nfs.conftest import ROOT_USER, N
 from tests.support.local_qu import START_NS
+from tests.support.metadata import ROOT_USER, N
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 
 INVAL, NAMETOOLONG = nfsstat3.NFS3ERR_INVAL, nfsstat3.NFS3ERR_NAMETOOLONG

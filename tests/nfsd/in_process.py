@@ -24,9 +24,9 @@ from qunfs.objects.ids import ROOT
 from qunfs.objects.state import AFTER_RECEIPT_ROWS, RECEIPTS_ROW
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.content_store import ContentStore
-from tests.nfsd.caller import Caller
-from tests.nfsd.rfc1813 import FIFO, FILE_SYNC, GUARDED
 from tests.support.local_qu import LocalQu
+from tests.support.nfs_caller import Caller
+from tests.support.rfc1813 import FIFO, FILE_SYNC, GUARDED
 
 OPEN = "/ localhost(rw,no_root_squash,insecure)"
 
@@ -83,7 +83,7 @@ class Server:
             self._store = None
 
 
-class Site:
+class InProcessServers:
     def __init__(self, folder):
         self._folder, self.servers, self.disk = folder, [], Disk(folder)
         self.core = LocalQu(REGISTRY, genesis_rows(0, 0, 0o777, WALL.now()))
@@ -107,7 +107,7 @@ class Site:
 
 @pytest.fixture
 def site(tmp_path, monkeypatch):
-    made = Site(tmp_path)
+    made = InProcessServers(tmp_path)
     monkeypatch.setattr(os, "fsync", made.disk.fsync)
     monkeypatch.setattr(nfs_updates, "WALL", SimpleNamespace(now=lambda: made.state.now))
     yield made

@@ -6,10 +6,10 @@ import pytest
 
 from qunfs.nfsd import access, mount_program
 from qunfs.objects.ids import ROOT
-from tests.nfs.conftest import house_on
-from tests.nfsd.caller import ok
 from tests.nfsd.in_process import CHANGING, WITH_HANDLES, exports_of, furnish, nfs, site, top
-from tests.objects.acls import DEFAULT, SHARED, setfacl
+from tests.support.acls import DEFAULT, SHARED, setfacl
+from tests.support.metadata import house_on
+from tests.support.nfs_caller import ok
 
 __all__ = ["nfs", "site", "top"]
 

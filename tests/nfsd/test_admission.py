@@ -17,10 +17,10 @@ from qunfs.nfsd.exports import Exports, default_exports
 from qunfs.nfsd.rpc import Peer
 from qunfs.nfsd.server import listen
 from qunfs.protocol.model.operation import Credentials
-from tests.nfsd.caller import DENIED, ok
 from tests.nfsd.in_process import WITH_HANDLES, furnish, nfs, site, top
-from tests.nfsd.on_tcp import LARGEST, listening, record
-from tests.nfsd.rfc1813 import GUARDED, UNSTABLE
+from tests.support.nfs_caller import DENIED, ok
+from tests.support.nfs_tcp import LARGEST, listening, record
+from tests.support.rfc1813 import GUARDED, UNSTABLE
 
 __all__ = ["nfs", "site", "top"]
 

@@ -17,10 +17,10 @@ from qunfs.nfsd.connections import ConnectionLimits, address_of
 from qunfs.nfsd.eviction import EvictionOrder
 from qunfs.nfsd.file_data import UNSTABLE_FILES_MAX
 from qunfs.nfsd.memory_budget import MemoryBudget
-from tests.nfsd.caller import SUCCESS, ok, result_in
 from tests.nfsd.in_process import nfs, site, together, top
-from tests.nfsd.on_tcp import LARGEST, PATIENCE_S, calls_at, held, listening, record, until
-from tests.nfsd.rfc1813 import UNSTABLE, words
+from tests.support.nfs_caller import SUCCESS, ok, result_in
+from tests.support.nfs_tcp import LARGEST, PATIENCE_S, calls_at, held, listening, record, until
+from tests.support.rfc1813 import UNSTABLE, words
 
 __all__ = ["nfs", "site", "top"]
 

@@ -15,11 +15,11 @@ from qunfs.nfsd import arrival_times
 from qunfs.nfsd.arrival_times import RECENT_S, CallExpired, TimestampingReader
 from qunfs.vfs import replicated_backend
 from qunfs.vfs.replication import RunningBlockAccess
-from tests.contents.conftest import SEAL, Blocks
-from tests.nfsd.caller import ok
 from tests.nfsd.in_process import site, together
-from tests.nfsd.on_tcp import held, listening
-from tests.nfsd.rfc1813 import CLIENT_TIME, FILE_SYNC, UNCHECKED, UNSTABLE
+from tests.support.file_layers import SEAL, Blocks
+from tests.support.nfs_caller import ok
+from tests.support.nfs_tcp import held, listening
+from tests.support.rfc1813 import CLIENT_TIME, FILE_SYNC, UNCHECKED, UNSTABLE
 
 __all__ = ["site"]
 

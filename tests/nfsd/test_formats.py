@@ -7,8 +7,8 @@ from qunfs.nfsd.locks.monitor_list import MonitorList
 from qunfs.nfsd.locks.owners import Host, Quota
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
-from tests.nfsd.caller import ok
 from tests.nfsd.in_process import rows_of, site
+from tests.support.nfs_caller import ok
 
 __all__ = ["site"]
 

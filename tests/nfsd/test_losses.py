@@ -5,10 +5,10 @@ import os
 
 import pytest
 
-from tests.nfsd.caller import ok
+from tests.nfsd.failures import failing, give_up
 from tests.nfsd.in_process import nfs, site, top
-from tests.nfsd.rfc1813 import FILE_SYNC
-from tests.nfsd.test_writes import failing, give_up
+from tests.support.nfs_caller import ok
+from tests.support.rfc1813 import FILE_SYNC
 
 __all__ = ["nfs", "site", "top"]
 

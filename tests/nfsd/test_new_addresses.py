@@ -13,8 +13,8 @@ from qunfs.nfsd.connections import Connections
 from qunfs.nfsd.new_addresses import AddressWatcher
 from qunfs.nfsd.rpc import Dispatcher, Program
 from qunfs.nfsd.server import listen
-from tests.nfsd.locks.client import NSM, Client
-from tests.nfsd.locks.machine import machine_apart
+from tests.support.nfs_host import machine_apart
+from tests.support.nlm_client import NSM, Client
 
 MOVED, OTHER = ip_address("192.0.2.1"), ip_address("192.0.2.2")
 

@@ -1,19 +1,16 @@
 """The rules by which directories keep receipts, and that nothing else notices them."""
 
-from dataclasses import replace
-
-import msgpack
-
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects import receipts
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Code
-from tests.delegation import calls
-from tests.delegation.stage import Stage
-from tests.dump.conftest import bench, dump, load, new_core, tree_of
-from tests.nfs.conftest import ALICE, BOB
 from tests.nfsd.in_process import rows_of
-from tests.objects.outcomes import Tree
+from tests.support import delegation_calls as calls
+from tests.support.delegation_harness import DelegationHarness
+from tests.support.dumps import bench, dump, load, new_core, tree_of
+from tests.support.metadata import ALICE, BOB
+from tests.support.method_outcomes import Tree
+from tests.support.receipts import once
 
 __all__ = ["bench"]
 
@@ -109,13 +106,8 @@ def test_a_directory_is_named_by_an_integer():
         assert tree.run("once.dir.remove", (tag, (where, b"f", file)), {ROOT, file}, ALICE)[0].code is Code.BAD_ARGUMENT
 
 
-def once(number, call):
-    argument = msgpack.packb((number.to_bytes(16), msgpack.unpackb(call.argument)))
-    return replace(call, method=f"once.{call.method}", argument=argument)
-
-
 def test_a_directory_with_many_can_be_taken_and_its_copy_has_none():
-    stage = Stage()
+    stage = DelegationHarness()
     made = [once(number, calls.create(ROOT, b"%d" % number, calls.file(number))) for number in range(1, 151)]
     assert all(stage.other.reply(ticket).ok for ticket in stage.other.queue(ROOT, *made))
     holder = stage.holder()

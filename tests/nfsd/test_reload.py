@@ -1,8 +1,8 @@
 """The exports change while clients are connected."""
 
-from tests.nfsd.caller import DENIED, ok, result_in
 from tests.nfsd.in_process import OPEN, exports_of, site
-from tests.nfsd.on_tcp import held, listening, until
+from tests.support.nfs_caller import DENIED, ok, result_in
+from tests.support.nfs_tcp import held, listening, until
 
 __all__ = ["site"]
 

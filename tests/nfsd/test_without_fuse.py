@@ -6,11 +6,11 @@ from contextlib import ExitStack
 
 import trio
 
-from tests.nfsd.caller import Caller, ok
-from tests.nfsd.guest_site import Server
-from tests.nfsd.on_tcp import PATIENCE_S, Link
-from tests.nfsd.rfc1813 import FILE_SYNC, GUARDED
+from tests.support.nfs_caller import Caller, ok
+from tests.support.nfs_cluster import Server
+from tests.support.nfs_tcp import PATIENCE_S, Link
 from tests.support.programs import done
+from tests.support.rfc1813 import FILE_SYNC, GUARDED
 
 
 async def write_and_read(port):

@@ -13,40 +13,35 @@ from qunfs.objects.ids import ROOT, TOPOLOGY, new_id, type_of
 from qunfs.objects.state import cookie_key, cookie_of, pack_entry, unpack_entry, unpack_header
 from qunfs.protocol.model.operation import Call, Credentials
 from qunfs.protocol.model.packing import pack
-from tests.nfs.conftest import House, house_on
-from tests.nfs.tree import check_tree
+from tests.objects.updates import OWNER, SUPERUSER, update
 from tests.support.local_qu import START_NS, LocalQu
+from tests.support.metadata import MetadataClient, house_on
+from tests.support.tree_invariants import check_tree
 
-SUPERUSER, OWNER = Credentials(0, 0), Credentials(1000, 1000)
 RETRY, PERM, INVAL = nfsstat3.RETRY, nfsstat3.NFS3ERR_PERM, nfsstat3.NFS3ERR_INVAL
 METHODS = sorted({name for name, _ in REGISTRY._methods if name.startswith("fsck.")})
 
 
 @pytest.fixture
-def house() -> House:
+def house() -> MetadataClient:
     return house_on(LocalQu(REGISTRY, genesis_rows(1000, 1000, 0o777, START_NS)))
 
 
-async def update(house: House, method: str, argument: object, *objects: int, cred: Credentials = SUPERUSER):
-    named = tuple((obj, type_of(obj)) for obj in set(objects))
-    return parse_answer(await house.core.update(Call(method, named, pack(argument), cred, home=objects[0])))
-
-
-async def query(house: House, method: str, argument: object, *objects: int, cred: Credentials = SUPERUSER):
+async def query(house: MetadataClient, method: str, argument: object, *objects: int, cred: Credentials = SUPERUSER):
     named = tuple((obj, type_of(obj)) for obj in objects)
     (answer,) = await house.core.query(Call(method, named, pack(argument), cred))
     return parse_answer(answer.value)
 
 
-def generation(house: House) -> int:
+def generation(house: MetadataClient) -> int:
     return int.from_bytes(house.core.state.get(TOPOLOGY, b"g"), "big")
 
 
-async def ctime(house: House, obj: int) -> int:
+async def ctime(house: MetadataClient, obj: int) -> int:
     return (await house.stat(obj)).ctime
 
 
-async def test_an_owner_is_not_enough(house: House) -> None:
+async def test_an_owner_is_not_enough(house: MetadataClient) -> None:
     directory = await house.make_dir(ROOT, b"d", cred=OWNER)
     file = await house.make(directory, b"f", cred=OWNER)
     at = await ctime(house, file)
@@ -70,7 +65,7 @@ async def test_an_owner_is_not_enough(house: House) -> None:
     assert house.core.state.dump() == before
 
 
-async def test_a_sound_namespace_cannot_be_mended(house: House) -> None:
+async def test_a_sound_namespace_cannot_be_mended(house: MetadataClient) -> None:
     directory = await house.make_dir(ROOT, b"d")
     file = await house.make(directory, b"f")
     inner = await house.make_dir(directory, b"in")
@@ -95,13 +90,13 @@ async def test_a_sound_namespace_cannot_be_mended(house: House) -> None:
     check_tree(house.core.state)
 
 
-async def test_link_counts_are_those_of_files_and_within_bounds(house: House) -> None:
+async def test_link_counts_are_those_of_files_and_within_bounds(house: MetadataClient) -> None:
     directory, file = await house.make_dir(ROOT, b"d"), await house.make(ROOT, b"f")
     for obj, links in ((directory, 3), (file, 0), (file, 65_001)):
         assert (await update(house, "fsck.relink", (await ctime(house, obj), links), obj)).status is INVAL
 
 
-async def test_what_is_attached_goes_right_below_the_root_only(house: House) -> None:
+async def test_what_is_attached_goes_right_below_the_root_only(house: MetadataClient) -> None:
     """So that no directory can become its own ancestor, whoever asks for it."""
     outer = await house.make_dir(ROOT, b"outer")
     inner = await house.make_dir(outer, b"inner")
@@ -119,7 +114,7 @@ async def test_what_is_attached_goes_right_below_the_root_only(house: House) -> 
             await update(house, "fsck.attach", argument, *objects)
 
 
-async def test_a_moved_parent_moves_the_topology(house: House) -> None:
+async def test_a_moved_parent_moves_the_topology(house: MetadataClient) -> None:
     outer, inner = await house.make_dir(ROOT, b"outer"), await house.make_dir(ROOT, b"inner")
     header = unpack_header(house.core.state.get(inner, b"d"))
     header.parent = outer
@@ -131,7 +126,7 @@ async def test_a_moved_parent_moves_the_topology(house: House) -> None:
     check_tree(house.core.state)
 
 
-async def test_an_index_that_is_wrong_in_many_places_is_mended_bit_by_bit(house: House) -> None:
+async def test_an_index_that_is_wrong_in_many_places_is_mended_bit_by_bit(house: MetadataClient) -> None:
     directory = await house.make_dir(ROOT, b"d")
     state, count = house.core.state, MENDS_MAX + 10
     for number in range(count):
@@ -150,7 +145,7 @@ async def test_an_index_that_is_wrong_in_many_places_is_mended_bit_by_bit(house:
     assert header.next_cookie == max(names.values()) + 1
 
 
-async def test_rows_come_in_pages_and_only_those_of_a_directory(house: House) -> None:
+async def test_rows_come_in_pages_and_only_those_of_a_directory(house: MetadataClient) -> None:
     directory = await house.make_dir(ROOT, b"d")
     for number in range(20):
         await house.make(directory, b"%d" % number)
@@ -168,7 +163,7 @@ async def test_rows_come_in_pages_and_only_those_of_a_directory(house: House) ->
     assert [key for key, _ in (await query(house, "fsck.rows", (b"", 100), file)).result[0]] == [b"a"]
 
 
-async def test_names_and_what_they_name_at_one_moment(house: House) -> None:
+async def test_names_and_what_they_name_at_one_moment(house: MetadataClient) -> None:
     directory = await house.make_dir(ROOT, b"d")
     file = await house.make(directory, b"f")
     pairs = ((directory, b"f"), (ROOT, b"d"), (ROOT, b"none"))
@@ -181,7 +176,7 @@ async def test_names_and_what_they_name_at_one_moment(house: House) -> None:
     assert (await query(house, "fsck.names", (absent, ()), absent)).result == ((), False, None)
 
 
-async def test_a_refresh_changes_nothing_and_makes_no_objects(house: House) -> None:
+async def test_a_refresh_changes_nothing_and_makes_no_objects(house: MetadataClient) -> None:
     file, gone = await house.make(ROOT, b"f"), await house.make(ROOT, b"g")
     await house.service.remove(SUPERUSER, ROOT, b"g")
     before = house.core.state.dump()

@@ -14,8 +14,8 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import TYPE_KEY, Call, Code, Credentials, MethodClass, Operation
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.execution import run_query, run_update
-from tests.nfs.tree import check_tree
 from tests.support.local_qu import START_NS, LocalQu, State
+from tests.support.tree_invariants import check_tree
 
 OWNER, OTHER = Credentials(1000, 1000), Credentials(2000, 2000)
 RNG = random.Random(7)
@@ -24,7 +24,7 @@ FILE, NEW_FILE = (new_id(1, 6, False, RNG.getrandbits) for _ in range(2))
 IDS = [ROOT, TOPOLOGY, DIR, SUB, NEW_DIR, FILE, NEW_FILE]
 NONE = (None, None, None, None, None, None, False, None, None)
 METHODS = sorted({name for (name, _), method in REGISTRY._methods.items() if not method.raw})
-"""Replicas refuse raw updates to all clients.  tests/simulation/test_mirror_rules.py tries the one open raw query."""
+"""Replicas refuse raw updates to all clients.  tests/mirror/test_incremental_copy.py tries the one open raw query."""
 QUERIES = [name for name in METHODS if REGISTRY.find(name, PROTOCOL).kind is MethodClass.QUERY]
 UPDATES = [name for name in METHODS if REGISTRY.find(name, PROTOCOL).kind is MethodClass.UPDATE]
 

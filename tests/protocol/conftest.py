@@ -5,6 +5,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.delegation_harness import stage
+
+__all__ = ["stage"]
+
+
 GOLDEN = Path(__file__).parent / "golden"
 
 

@@ -34,7 +34,7 @@ _NOTHING: Final[bytes] = msgpack.packb(None)
 _TICK_S: Final = 0.05
 
 
-class Site(Harness):
+class ContentionHarness(Harness):
     """Replicas, the network, and what time it is; ``clocks`` says by how much the replicas' wall clocks are wrong.
 
     Malevolent servers show each asker the earliest or the latest clock of a correct one, and put all clients off.
@@ -106,7 +106,7 @@ class Site(Harness):
 class Visitor(Process):
     """A correct client whose messages take as long as all others at a site."""
 
-    def __init__(self, site: Site, number: int) -> None:
+    def __init__(self, site: ContentionHarness, number: int) -> None:
         self.site, self.number = site, number
         client = site.new_client(Identity(number, bytes((number,)) * 16), Random(number))
         super().__init__(site, client, Origin(False, number, 1))
@@ -122,7 +122,7 @@ class Visitor(Process):
 class Worker(Visitor):
     """A correct client that increments a counter again and again."""
 
-    def __init__(self, site: Site, number: int, obj: int = FOUGHT_FOR) -> None:
+    def __init__(self, site: ContentionHarness, number: int, obj: int = FOUGHT_FOR) -> None:
         super().__init__(site, number)
         self.obj, self.done, self.longest = obj, 0, 0.0
         self._since, self._due = 0.0, 0.0
@@ -159,7 +159,7 @@ class Worker(Visitor):
 class Rival:
     """A malevolent client: it knows at once what all servers have, and its messages take a tenth of the time."""
 
-    def __init__(self, site: Site, number: int, strategy: str, obj: int = FOUGHT_FOR) -> None:
+    def __init__(self, site: ContentionHarness, number: int, strategy: str, obj: int = FOUGHT_FOR) -> None:
         self.site, self.number, self.obj = site, RIVAL + number, obj
         self._act = getattr(self, strategy)
         self._sent = 0

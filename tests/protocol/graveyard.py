@@ -16,7 +16,7 @@ from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.errors import ObjectBuried
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.messages import UpdateReply
+from qunfs.protocol.model.messages import Type, UpdateReply
 from qunfs.protocol.model.operation import Call, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
@@ -150,3 +150,16 @@ def _is_buried(store: Any, obj: int) -> bool:
     except ObjectBuried:
         return True
     return False
+
+
+FIVE = [0, 1, 2, 3, 4]
+
+
+def altering_recalls(**changes):
+    def lie(payload: bytes) -> bytes:
+        if payload[0] != Type.RECALL_REPLY:
+            return payload
+        number, reply = parse_reply_untrusted(payload)
+        return reply._replace(**changes).pack(number)
+
+    return lie

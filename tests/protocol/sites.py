@@ -7,11 +7,11 @@ from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.state_machine import Origin
-from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.support.harness import Harness, appending, fetching
+from tests.support.simulated_clock import WALL_ORIGIN_NS
 
 
-class Sites(Harness):
+class GroupedHarness(Harness):
     """A client and replicas in groups; some are ``down``, and nothing else goes wrong."""
 
     wall_ns = WALL_ORIGIN_NS

@@ -26,10 +26,10 @@ from qunfs.protocol.model.messages import (
 from qunfs.protocol.model.operation import Code, Context, ObjectView, Operation, Registry
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.replica.state_machine import Origin
-from tests.protocol.scripted import Scripted
-from tests.simulation.clock import WALL_ORIGIN_NS
-from tests.simulation.objects import pack
+from tests.simulation.scripted import Scripted
 from tests.support.harness import CREDENTIALS, RIGHTS
+from tests.support.ledgers import pack
+from tests.support.simulated_clock import WALL_ORIGIN_NS
 
 OBJ = 60
 """An object whose preferred quorum are the first five servers."""

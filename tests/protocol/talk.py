@@ -9,7 +9,7 @@ from qunfs.protocol.model.messages import Update
 from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.replica.state_machine import Origin
-from tests.protocol.scripted import Scripted
+from tests.simulation.scripted import Scripted
 from tests.support.harness import fetching
 
 

@@ -18,16 +18,16 @@ from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.admission import RepairRate
 from qunfs.protocol.replica.state_machine import Origin, Send
-from tests.protocol.contention import _NOBODY, _NOTHING, FOUGHT_FOR, RIVAL, Site, Visitor, Worker
-from tests.protocol.scripted import ISOLATED, A, Scripted
+from tests.protocol.contention import _NOBODY, _NOTHING, FOUGHT_FOR, RIVAL, ContentionHarness, Visitor, Worker
+from tests.simulation.scripted import ISOLATED, A, Scripted
 
 FIRST = 10_000
 
 
-class Mount(Visitor):
+class BusyClient(Visitor):
     """A correct client with many operations under way, each on another object."""
 
-    def __init__(self, site: Site, number: int) -> None:
+    def __init__(self, site: ContentionHarness, number: int) -> None:
         super().__init__(site, number)
         self.done, self.under_way, self.most = 0, 0, 0
         self._due: float | None = None
@@ -88,14 +88,14 @@ def test_a_replica_that_was_rebuilt_does_not_stop_a_busy_client() -> None:
 
     With 50 a second instead of 200 and fewer operations at once, to keep the test short.
     """
-    site, objects = Site(round_trip=0.01), list(range(FIRST, FIRST + 300))
+    site, objects = ContentionHarness(round_trip=0.01), list(range(FIRST, FIRST + 300))
     for replica in site.replicas.values():
         replica._reader._unused_rate = RepairRate(1e9)
-    assert Mount(site, 1).do("counter.increment", objects, 200, 10.0) == 300
+    assert BusyClient(site, 1).do("counter.increment", objects, 200, 10.0) == 300
     site.start(0)
     for replica in site.replicas.values():
         replica._reader._unused_rate = RepairRate(50.0)
-    assert Mount(site, 2).do("counter.fetch", objects, 16, 8.0) == 300  # 450 tokens for 250 objects
+    assert BusyClient(site, 2).do("counter.fetch", objects, 16, 8.0) == 300  # 450 tokens for 250 objects
     assert not any(replica.patience.lost for replica in site.replicas.values())
 
 
@@ -172,7 +172,7 @@ def test_a_client_waits_once_for_its_turn(then: Any, monkeypatch: pytest.MonkeyP
         def method_views(self, *_: object) -> None:
             return None
 
-    context = Worker(Site(), 1).client._context
+    context = Worker(ContentionHarness(), 1).client._context
     context.planner = Planner()  # type: ignore[assignment]
     monkeypatch.setattr(repairing, "adopt", put_off)
     pauses = [step.seconds for step in repairing.repair(context, (A,), A) if isinstance(step, Pause)]
@@ -182,8 +182,8 @@ def test_a_client_waits_once_for_its_turn(then: Any, monkeypatch: pytest.MonkeyP
 @pytest.mark.full
 def test_a_busy_client_that_waits_for_its_turns_is_answered() -> None:
     """Forty updates on forty objects are put off once each: that is not one client that does not wait."""
-    site, objects = Site(round_trip=0.02), list(range(FIRST, FIRST + 40))
-    mount = Mount(site, 1)
+    site, objects = ContentionHarness(round_trip=0.02), list(range(FIRST, FIRST + 40))
+    mount = BusyClient(site, 1)
     assert mount.do("counter.increment", objects, 40, 5.0) == 40
 
     def hold(begin: bool = False) -> None:
@@ -203,7 +203,7 @@ def test_a_busy_client_that_waits_for_its_turns_is_answered() -> None:
 # ---- suspicions
 
 
-class DamagedAndLying(Site):
+class DamagedAndLying(ContentionHarness):
     """Server 4 does without the object, as after a damaged row; 0 refuses updates, and 1 finds its MACs bad."""
 
     def arrive(self, server: int, origin: Origin, payload: bytes) -> None:

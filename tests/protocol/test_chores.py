@@ -10,7 +10,9 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.replica.admission import Squash
 from qunfs.protocol.replica.state_machine import Origin
-from tests.protocol.test_object_list import CLIENT, RIGHTS, WALL_ORIGIN_NS, Scripted
+from tests.simulation.scripted import CLIENT, Scripted
+from tests.support.harness import RIGHTS
+from tests.support.simulated_clock import WALL_ORIGIN_NS
 
 
 def chores_taken(chore, origin=CLIENT, **rights):

@@ -23,11 +23,10 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.state_machine import Origin
-from tests.protocol.scripted import A, B, Scripted
-from tests.simulation.clock import WALL_ORIGIN_NS
+from tests.simulation.scripted import CLIENT, A, B, Scripted
 from tests.support.harness import RIGHTS
+from tests.support.simulated_clock import WALL_ORIGIN_NS
 
-CLIENT = Origin(False, 1, 1)
 MOST = DEFAULT_LIMITS.roll_entries_max
 LT = ZERO.lt.pack()
 

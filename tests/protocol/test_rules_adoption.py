@@ -15,8 +15,8 @@ from qunfs.protocol.replica.object_sync import ANSWER_WAIT_S, Rows, Synchroniser
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
-from tests.protocol.scripted import A, B, Scripted
 from tests.protocol.talk import Talk
+from tests.simulation.scripted import A, B, Scripted
 from tests.support.records import barrier_at, history_of, timestamp
 
 QUORUM = range(5)

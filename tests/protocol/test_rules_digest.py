@@ -3,7 +3,7 @@
 from qunfs.protocol.model.classify import Request, _digest
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind, ObjectHistorySet
 from qunfs.protocol.model.operation import Credentials, Operation
-from tests.protocol.scripted import altered
+from tests.simulation.scripted import altered
 from tests.support.records import history_of, method_at
 
 OBJ = 7

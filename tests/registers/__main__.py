@@ -5,7 +5,7 @@ import sys
 from collections import Counter
 
 from tests.registers.oracles import Violation
-from tests.registers.world import CONTROLS, VARIANTS, Plan, World, violation
+from tests.registers.world import CONTROLS, VARIANTS, Plan, RegisterRun, violation
 from tests.simulation.tally import markdown
 
 CONTROL_RUNS = 100
@@ -16,7 +16,7 @@ def _campaign(variant, seeds):
     seen = Counter()
     for seed in seeds:
         try:
-            seen += World(Plan(variant, seed)).run()
+            seen += RegisterRun(Plan(variant, seed)).run()
         except Violation as error:
             seen["violations"] += 1
             print(f"VIOLATION with --variant {variant} --from {seed} --runs 1: {error}", file=sys.stderr)

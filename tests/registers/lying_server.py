@@ -8,7 +8,7 @@ os.environ["QUNFS_PURE"] = "1"  # compiled code has no functions to exchange
 
 from qunfs.daemons.serve_process import be_replica, read_back
 from qunfs.server.registers import RegisterService
-from tests.registers.liars import Liars
+from tests.support.register_liars import Liars
 
 LIARS = Liars(Random(1), "by request")
 

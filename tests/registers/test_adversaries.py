@@ -26,14 +26,14 @@ from qunfs.registers.table import Table
 from qunfs.registers.variants import a_dissemination, self_timed_dissemination, u_dissemination, u_masking
 from qunfs.server import service
 from qunfs.server.disk_rows import DiskRows
-from tests.store.disks import disk
+from tests.support.disks import disk
 
 WALL_NS = 1_800_000_000 * 10**9
 PATIENCE_S = 60.0
 LARGE = bytes(VALUE_BYTES_MAX)
 
 
-class Stage:
+class ScriptedRegisters:
     """Real clients and servers with real signatures; the test says who hears what."""
 
     def __init__(self, directory, variant, quota=QUOTA_BYTES):
@@ -100,7 +100,7 @@ def single():
 
 @pytest.mark.parametrize("variant", [u_dissemination(1), a_dissemination(1)], ids=lambda variant: variant.name)
 def test_a_writer_that_has_not_heard_of_a_new_client_does_not_lose_its_write_in_silence(tmp_path, variant):
-    stage = Stage(tmp_path, variant)
+    stage = ScriptedRegisters(tmp_path, variant)
     behind = stage.client("client-1")
     stage.reload(add_client(stage.cluster.directory, "new"))
     stage.write(stage.client("new"), b"old")
@@ -111,7 +111,7 @@ def test_a_writer_that_has_not_heard_of_a_new_client_does_not_lose_its_write_in_
 
 def test_what_is_written_after_a_rotation_is_not_undone_by_an_older_value(tmp_path):
     """Nobody lies: server 3 is outside the later quorums."""
-    stage = Stage(tmp_path, u_dissemination(1))
+    stage = ScriptedRegisters(tmp_path, u_dissemination(1))
     stage.write(stage.client("client-2"), b"ancient", without=[0])
     stage.write(stage.client("client-1"), b"present", without=[3])
     stage.reload(rotate_client(stage.cluster.directory, "client-1"))
@@ -124,7 +124,7 @@ def test_what_is_written_after_a_rotation_is_not_undone_by_an_older_value(tmp_pa
 
 @pytest.mark.parametrize("variant", [u_dissemination(1), u_masking(1)], ids=lambda variant: variant.name)
 def test_a_write_comes_after_one_that_the_same_client_has_cancelled(tmp_path, variant):
-    stage = Stage(tmp_path, variant)
+    stage = ScriptedRegisters(tmp_path, variant)
     writer = stage.client("client-1")
     for name, cancelled, complete in (b"x", b"a", b"b"), (b"y", b"b", b"a"):  # the digests in either order
         ticket = writer.submit_write(name, cancelled, stage.now)
@@ -139,7 +139,7 @@ def test_a_write_comes_after_one_that_the_same_client_has_cancelled(tmp_path, va
 
 def test_a_write_that_one_server_refuses_waits_for_another_and_can_say_why(tmp_path):
     """Each write goes to a quorum only, so correct servers never agree on what a client has used."""
-    stage = Stage(tmp_path, u_dissemination(1), quota=3 * VALUE_BYTES_MAX + 1000)
+    stage = ScriptedRegisters(tmp_path, u_dissemination(1), quota=3 * VALUE_BYTES_MAX + 1000)
     writer = stage.client("client-1")
     for server in (1, 2, 3):
         stage.write(writer, LARGE, b"%d" % server, without=[server])
@@ -150,7 +150,7 @@ def test_a_write_that_one_server_refuses_waits_for_another_and_can_say_why(tmp_p
 
 
 def test_a_write_that_every_server_refuses_does_not_pass_for_delivered(tmp_path):
-    stage = Stage(tmp_path, a_dissemination(1), quota=100_000)
+    stage = ScriptedRegisters(tmp_path, a_dissemination(1), quota=100_000)
     writer = stage.client("client-1")
     names = {writer.submit_write(name, LARGE, stage.now): name for name in (b"x", b"y")}
     written = [names[done.ticket] for done in stage.run(writer) if done.error is None]

@@ -7,7 +7,7 @@ from qunfs.registers.records import key_of, new_record
 from qunfs.registers.table import Table, cost
 from qunfs.registers.variants import u_dissemination, u_masking
 from qunfs.server.disk_rows import DiskRows
-from tests.registers.liars import Keys
+from tests.support.register_liars import Keys
 
 
 def test_what_f4674e0_has_stored(tmp_path):

@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from tests.registers.oracles import UNSETTLED, Operation, Violation, judge
-from tests.registers.world import CONTROLS, VARIANTS, Plan, World, violation
+from tests.registers.world import CONTROLS, VARIANTS, Plan, RegisterRun, violation
 
 SEEDS = range(100)
 
@@ -13,7 +13,7 @@ SEEDS = range(100)
 @pytest.mark.full
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_the_theorems_hold(variant):
-    seen = sum((World(Plan(variant, seed)).run() for seed in SEEDS), Counter())
+    seen = sum((RegisterRun(Plan(variant, seed)).run() for seed in SEEDS), Counter())
     assert seen["reads held to the newest value"] > 5 * len(SEEDS)
     assert min(seen["server crashes"], seen["client crashes"], seen["partitions"]) > 0
     assert bool(seen["bounds waited for"]) == ("self-timed" in variant)

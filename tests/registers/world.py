@@ -15,9 +15,9 @@ from qunfs.registers.records import key_of
 from qunfs.registers.server import RegisterServer
 from qunfs.registers.table import Table
 from qunfs.registers.variants import Network, all_variants
-from tests.registers.liars import TEMPERS, Keys, Liars
 from tests.registers.oracles import UNSETTLED, Operation, Violation, judge
-from tests.simulation.clock import Clock
+from tests.support.register_liars import TEMPERS, Keys, Liars
+from tests.support.simulated_clock import Clock
 
 BOUND_S = 2.0
 OUTAGE_MAX_S = 0.6
@@ -122,7 +122,7 @@ class Process:
                     raise Violation(f"self-timing: the bound is waited for with {len(world.faulty)} faulty servers")
 
 
-class World:
+class RegisterRun:
     def __init__(self, plan):
         chance = self.chance = Random(f"{plan.variant} {plan.seed}")
         f = chance.choice((1, 1, 1, 1, 2, 2, 3, chance.randint(0, 5)))
@@ -264,7 +264,7 @@ class World:
 def violation(plan):
     """What a run has broken, or None."""
     try:
-        World(plan).run()
+        RegisterRun(plan).run()
     except Violation as error:
         return str(error)
     return None

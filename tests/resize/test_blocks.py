@@ -4,7 +4,7 @@ import os
 import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
+from contextlib import closing
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -29,8 +29,8 @@ from qunfs.protocol.model.quorum import threshold
 from qunfs.resize.blocks import BlockMover
 from qunfs.snapshots.catalog import Catalog
 from qunfs.snapshots.taking import SnapshotCreator
-from tests.blocks.samples import blocks_of
-from tests.snapshots.intruder import (
+from tests.support.block_samples import blocks_of
+from tests.support.intruder import (
     DAY_NS,
     DAY_S,
     INTRUDER,
@@ -42,7 +42,8 @@ from tests.snapshots.intruder import (
     asks,
     listing_only,
 )
-from tests.snapshots.site import LARGE, destroy, remove_all, running
+from tests.support.resizing import resized_by_command
+from tests.support.snapshot_cluster import LARGE, destroy, remove_all, running
 
 LIAR = 5
 PATIENT_S = 30.0
@@ -500,23 +501,6 @@ def test_what_happens_up_to_the_seal_is_there_afterwards():
             assert {name: site.then(name) for name in pictures} == pictures
         finally:
             processes.stop(new, range(new.n))
-
-
-@contextmanager
-def resized_by_command(site):
-    """Provide a function that runs the command, and stop whatever servers the cluster has in the end."""
-
-    def resize(code):
-        try:
-            return site.text("resize", "-t", 1, code=code)
-        finally:
-            site.reread()
-
-    try:
-        yield resize
-    finally:
-        new = site.cluster.sets()[-1]
-        processes.stop(new, range(new.n))
 
 
 @pytest.mark.full

@@ -5,8 +5,6 @@ import fcntl
 import json
 import os
 import shutil
-import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -29,56 +27,19 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 from qunfs.protocol.model.quorum import threshold
 from qunfs.scan.walk import SUPERUSER
-from tests.api.shelf import append, contents, shelf
-from tests.fuse.disks import disk
+from tests.resize.commands import killed_when, running
 from tests.support.clusters import ASYNC
+from tests.support.loop_disks import disk
 from tests.support.programs import done, eventually, needs_fuse, qunfs, said
+from tests.support.shelf import append, contents, shelf
 
 pytestmark = pytest.mark.long
-
-
-_KILLED = """
-import os, sys
-from qunfs.admin.resize import ResizeRun
-from qunfs.cli.main import main
-from qunfs.resize.objects import ObjectMover
-step = sys.argv.pop(1)
-def die(*_):
-    os.kill(os.getpid(), 9)
-async def finish(self, sealed, finish=ObjectMover.finish):
-    await finish(self, sealed)
-    die()
-owner, name, instead = {
-    "begun": (ResizeRun, "_move", die),
-    "sealed": (ObjectMover, "finish", finish),
-    "decided": (ResizeRun, "_open", die),
-    "open": (sys.modules["qunfs.cluster.resizing"], "end", lambda *_, **__: die()),
-    "switched": (ResizeRun, "_clean_up", die),
-}[step]
-setattr(owner, name, instead)
-main()
-"""
 
 
 def lose_the_copy(directory):
     new = cluster.load(directory).sets()[1]
     processes.stop(new, [0])
     shutil.rmtree(new.data_directory(0))
-
-
-def killed_when(step, *words):
-    ended = subprocess.run([sys.executable, "-c", _KILLED, step, "resize", *map(str, words)], capture_output=True)
-    assert ended.returncode == -9, ended.stderr
-
-
-@contextmanager
-def running(directory, b=0, **more):
-    made = cluster.create(directory, b=b, **more)
-    done("up", directory, *ASYNC)
-    try:
-        yield made
-    finally:
-        done("down", directory)
 
 
 @contextmanager

@@ -44,7 +44,7 @@ from qunfs.protocol.replica.state_machine import Origin, Replica
 from qunfs.scan.walk import SUPERUSER
 from qunfs.server.service import Service
 from qunfs.server.store import open_store
-from tests.blocks.samples import blocks_of
+from tests.support.block_samples import blocks_of
 from tests.support.clusters import ASYNC
 from tests.support.harness import Harness
 from tests.support.programs import PATIENCE_S, eventually

@@ -14,9 +14,9 @@ from qunfs.host import processes
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import ROOT_ROW
 from qunfs.resize.blocks import BlockMover
-from tests.resize.test_blocks import resized_by_command
-from tests.snapshots.intruder import OPERATOR, Forger, directory, some_id
-from tests.snapshots.site import remove_all, running
+from tests.support.intruder import OPERATOR, Forger, directory, some_id
+from tests.support.resizing import resized_by_command
+from tests.support.snapshot_cluster import remove_all, running
 
 pytestmark = pytest.mark.full
 

@@ -17,9 +17,9 @@ from qunfs.server.database_rewrite import FOLDER, DatabaseRewrite, RewriteAborte
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows
 from qunfs.server.store import open_store
-from tests.store.disks import disk, fill, fill_inodes
-from tests.store.test_disk_rows import killed_at
-from tests.store.test_killed_store import GENESIS, commit_one, number_of, open_small
+from tests.server.small_store import GENESIS, commit_one, number_of, open_small
+from tests.support.disks import disk, fill, fill_inodes
+from tests.support.kill_points import killed_at
 
 pytestmark = pytest.mark.pure  # steps are replaced, which compiled code does not see
 either_durability = pytest.mark.parametrize("durability", ["sync", "async"])

@@ -33,7 +33,7 @@ class Wire:
         self.socket += [(at, str(cost).encode()) for cost in costs_ms]
 
 
-class Machine:
+class FakeServer:
     """The reactor and the server around turns, on a clock that only work and sleep move."""
 
     def __init__(self, frames_per_wakeup: int = 100) -> None:
@@ -120,11 +120,11 @@ class Machine:
 
 
 @pytest.fixture
-def machine() -> Machine:
-    return Machine()
+def machine() -> FakeServer:
+    return FakeServer()
 
 
-def test_all_frames_of_several_who_send_little_are_one_batch(machine: Machine) -> None:
+def test_all_frames_of_several_who_send_little_are_one_batch(machine: FakeServer) -> None:
     for peer in (FLOODER, QUIET, SERVER):
         machine.connect(peer).send(*[0.05] * 30)
     machine.turns.poll(machine, 0.0)
@@ -132,7 +132,7 @@ def test_all_frames_of_several_who_send_little_are_one_batch(machine: Machine) -
     assert not any(wire.paused for wire in machine.wires)
 
 
-def test_who_is_alone_has_larger_batches_and_no_break(machine: Machine) -> None:
+def test_who_is_alone_has_larger_batches_and_no_break(machine: FakeServer) -> None:
     wire = machine.connect(FLOODER)
     wire.send(*[0.05] * 20 * 1000 * 3)
     machine.run(2.9)
@@ -144,7 +144,7 @@ def test_who_is_alone_has_larger_batches_and_no_break(machine: Machine) -> None:
     assert machine.batches == [pytest.approx(LONG_TURN_S / 0.00005, abs=1)]
 
 
-def test_a_flood_of_tiny_frames_on_many_connections_leaves_a_quiet_client_prompt(machine: Machine) -> None:
+def test_a_flood_of_tiny_frames_on_many_connections_leaves_a_quiet_client_prompt(machine: FakeServer) -> None:
     for _ in range(64):
         machine.connect(FLOODER).send(*[0.01] * 1_000)
     waits = machine.closed_loop(machine.connect(QUIET))
@@ -155,7 +155,7 @@ def test_a_flood_of_tiny_frames_on_many_connections_leaves_a_quiet_client_prompt
 
 
 @pytest.mark.parametrize("long_ms", [5.0, 50.0, 250.0])
-def test_expensive_frames_cost_their_sender_as_much_time_as_the_others(machine: Machine, long_ms: float) -> None:
+def test_expensive_frames_cost_their_sender_as_much_time_as_the_others(machine: FakeServer, long_ms: float) -> None:
     for _ in range(8):
         machine.connect(FLOODER).send(*[long_ms] * 1000)
     waits = machine.closed_loop(machine.connect(QUIET))
@@ -165,7 +165,7 @@ def test_expensive_frames_cost_their_sender_as_much_time_as_the_others(machine: 
     assert len(waits) > 0.9 * 5.0 / (ROUND_TRIP_S + 0.00005), "in half of the time it is as if it were alone"
 
 
-def test_expensive_frames_one_at_a_time_get_no_more(machine: Machine) -> None:
+def test_expensive_frames_one_at_a_time_get_no_more(machine: FakeServer) -> None:
     machine.closed_loop(machine.connect(FLOODER), 50.0)
     waits = machine.closed_loop(machine.connect(QUIET))
     machine.run(10.0)
@@ -173,14 +173,14 @@ def test_expensive_frames_one_at_a_time_get_no_more(machine: Machine) -> None:
     assert len(waits) > 0.9 * 5.0 / (ROUND_TRIP_S + 0.00005)
 
 
-def test_expensive_frames_of_who_is_alone_follow_each_other(machine: Machine) -> None:
+def test_expensive_frames_of_who_is_alone_follow_each_other(machine: FakeServer) -> None:
     machine.connect(QUIET)
     machine.connect(FLOODER).send(*[50.0] * 1000)
     machine.run(10.0)
     assert machine.spent[FLOODER] >= 10.0
 
 
-def test_all_who_always_have_something_share_alike_whatever_they_send(machine: Machine) -> None:
+def test_all_who_always_have_something_share_alike_whatever_they_send(machine: FakeServer) -> None:
     """The first one has many connections, the second one long frames; the server is just busy."""
     for _ in range(20):
         machine.connect(FLOODER).send(*[0.02] * 5_000)
@@ -190,7 +190,7 @@ def test_all_who_always_have_something_share_alike_whatever_they_send(machine: M
     assert machine.spent == {peer: pytest.approx(1.0, abs=0.1) for peer in (FLOODER, QUIET, SERVER)}
 
 
-def test_nothing_more_is_read_of_who_has_frames_waiting_until_they_are_served(machine: Machine) -> None:
+def test_nothing_more_is_read_of_who_has_frames_waiting_until_they_are_served(machine: FakeServer) -> None:
     wires = [machine.connect(FLOODER) for _ in range(3)]
     other = machine.connect(QUIET)
     for wire in wires:
@@ -209,7 +209,7 @@ def test_nothing_more_is_read_of_who_has_frames_waiting_until_they_are_served(ma
     assert len(machine.served) == 3001
 
 
-def test_frames_of_a_connection_keep_their_order(machine: Machine) -> None:
+def test_frames_of_a_connection_keep_their_order(machine: FakeServer) -> None:
     sent = {}
     for peer in (FLOODER, FLOODER, QUIET):
         wire = machine.connect(peer)
@@ -221,13 +221,13 @@ def test_frames_of_a_connection_keep_their_order(machine: Machine) -> None:
         assert [frame for served, frame in machine.served if served is wire] == frames
 
 
-def test_what_is_to_be_stored_counts_as_time(machine: Machine) -> None:
+def test_what_is_to_be_stored_counts_as_time(machine: FakeServer) -> None:
     machine.connect(FLOODER).socket += [(0.0, b"0.05" + b"0" * 60_000)] * 100
     machine.run(0.1)
     assert set(machine.batches) == {math.ceil(TURN_S / (60_000 * STORE_S_PER_BYTE + 0.00005))}
 
 
-def test_who_calls_again_has_what_it_had_before_waiting(machine: Machine) -> None:
+def test_who_calls_again_has_what_it_had_before_waiting(machine: FakeServer) -> None:
     """Hanging up empties no queue, and no new connection is read before the old frames are through."""
     for _ in range(10):
         wire = machine.connect(FLOODER)
@@ -237,7 +237,7 @@ def test_who_calls_again_has_what_it_had_before_waiting(machine: Machine) -> Non
     assert sum(len(principal.frames) for principal in machine.turns._waiting) <= 100
 
 
-def test_a_stop_serves_what_has_been_read(machine: Machine) -> None:
+def test_a_stop_serves_what_has_been_read(machine: FakeServer) -> None:
     wires = [machine.connect(peer) for peer in (FLOODER, QUIET)]
     for wire in wires:
         wire.send(*[0.1] * 300)
@@ -248,7 +248,7 @@ def test_a_stop_serves_what_has_been_read(machine: Machine) -> None:
     assert all(wire.paused for wire in wires)
 
 
-def test_a_stop_does_not_wait_for_a_flood(machine: Machine) -> None:
+def test_a_stop_does_not_wait_for_a_flood(machine: FakeServer) -> None:
     machine.connect(FLOODER).send(*[100.0] * 100)
     machine.turns.poll(machine, 0.0)
     began = machine.now
@@ -256,7 +256,7 @@ def test_a_stop_does_not_wait_for_a_flood(machine: Machine) -> None:
     assert machine.now - began <= FINISH_S + 0.1
 
 
-def test_company_ends_long_turns_at_once(machine: Machine) -> None:
+def test_company_ends_long_turns_at_once(machine: FakeServer) -> None:
     machine.connect(FLOODER).send(*[0.2] * 10_000)
     machine.per_wakeup = 1000
     machine.run(ALONE_AFTER_S + 0.1)
@@ -266,7 +266,7 @@ def test_company_ends_long_turns_at_once(machine: Machine) -> None:
     assert max(waits[1:]) <= 2 * TURN_S
 
 
-def test_who_is_put_off_is_not_read_for_so_long_and_others_do_not_notice(machine: Machine) -> None:
+def test_who_is_put_off_is_not_read_for_so_long_and_others_do_not_notice(machine: FakeServer) -> None:
     flood = machine.connect(FLOODER)
     flood.send(*[0.05] * 100_000)
     waits = machine.closed_loop(machine.connect(QUIET))
@@ -282,7 +282,7 @@ def test_who_is_put_off_is_not_read_for_so_long_and_others_do_not_notice(machine
     machine.turns.put_off(Peer("client", 77))  # who has gone meanwhile
 
 
-def test_who_goes_on_at_once_is_put_off_for_longer_each_time_and_who_mends_its_ways_is_not(machine: Machine) -> None:
+def test_who_goes_on_at_once_is_put_off_for_longer_each_time_and_who_mends_its_ways_is_not(machine: FakeServer) -> None:
     machine.closed_loop(machine.connect(FLOODER))
 
     def silence() -> float:

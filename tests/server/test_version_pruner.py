@@ -9,7 +9,7 @@ from qunfs.server import store as store_module
 from qunfs.server import version_pruner as sweep_module
 from qunfs.server.store import open_store
 from qunfs.server.version_pruner import SLICE_S, VersionPruner
-from tests.store.test_forgetting import change
+from tests.support.versions import change
 
 pytestmark = pytest.mark.pure
 REST_S = DEFAULT_LIMITS.rest_after_s

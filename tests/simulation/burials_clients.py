@@ -10,10 +10,10 @@ from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet
 from qunfs.protocol.model.operation import GROUP, NO_SESSION, Call, Operation
 from tests.simulation.clients import CREDENTIALS, ClientNode
 from tests.simulation.journal import Done
-from tests.simulation.objects import LEDGER, pack, unpack
 from tests.simulation.oracles import Violation
-from tests.simulation.reference import DEAD
 from tests.simulation.rogues import Rogue
+from tests.support.ledgers import LEDGER, pack, unpack
+from tests.support.reference_model import DEAD
 
 REMOVING: Final = 0.3
 """The share of updates that remove one of their objects, if one of them is mortal."""

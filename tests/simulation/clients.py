@@ -11,8 +11,8 @@ from qunfs.protocol.model.operation import Call, Credentials
 from tests.simulation.effects import Lie
 from tests.simulation.journal import Done
 from tests.simulation.network import Address, Link
-from tests.simulation.objects import COUNTER, LEDGER, pack, unpack
 from tests.simulation.oracles import Violation
+from tests.support.ledgers import COUNTER, LEDGER, pack, unpack
 
 if TYPE_CHECKING:
     from tests.simulation.world import World

@@ -7,16 +7,16 @@ from typing import Final
 
 from qunfs.delegation.holder import Mode
 from qunfs.objects.ids import TOPOLOGY, is_valid
-from tests.simulation.delegations_clients import Abuser, Folder, HomeWork, Mount
+from tests.simulation.delegations_clients import Abuser, DelegationClient, Folder, HomeWork
 from tests.simulation.delegations_liars import LeaseLiar, Pest
 from tests.simulation.delegations_oracles import DelegationOracles, Witness, numbered_registry
 from tests.simulation.delegations_readers import ReaderOracle, ReadersJournal
 from tests.simulation.files import CRED, FilesWorld
-from tests.simulation.memory_journal import MemoryJournal
 from tests.simulation.oracles import Violation
 from tests.simulation.servers import READ_ONLY, READ_WRITE
 from tests.simulation.world import ROGUES
 from tests.support.file_work import Tree, TreeWork
+from tests.support.memory_journal import MemoryJournal
 
 HOLDERS: Final = (1, 2)
 VISITOR: Final = 3
@@ -35,10 +35,10 @@ DRAIN_S: Final = 40.0
 class DelegationsWorld(FilesWorld):
     """Steps of work with faults in between; then faults stop, and everything must come to an end."""
 
-    CLIENT, LIAR = Mount, LeaseLiar
+    CLIENT, LIAR = DelegationClient, LeaseLiar
     oracles: DelegationOracles
     journal: ReadersJournal
-    clients: list[Mount]
+    clients: list[DelegationClient]
 
     # ---- making it
 
@@ -81,17 +81,17 @@ class DelegationsWorld(FilesWorld):
         self._gathers = self.chance.random() < 0.7
         is_abused = self.chance.random() < 0.35
         self.has_forged_passes = is_abused and self.chance.random() < 0.5
-        self.clients = [Mount(self, index, 0, 0) for index in (*HOLDERS, VISITOR)]
+        self.clients = [DelegationClient(self, index, 0, 0) for index in (*HOLDERS, VISITOR)]
         self.clients += [Abuser(self, ROGUES, 0, 0)] if is_abused else []
         self._writers = len(self.clients)
         """The first so many clients may write.  The reader follows them."""
-        self.clients.append(Mount(self, READER, 0, 0))
+        self.clients.append(DelegationClient(self, READER, 0, 0))
         self.clients += [Pest(self, PEST, 0, 0)] if self._gathers and self.chance.random() < 0.3 else []
 
     # ---- what its parts ask
 
     @property
-    def reader(self) -> Mount:
+    def reader(self) -> DelegationClient:
         return self.clients[self._writers]
 
     def folder_of(self, index: int) -> Folder:
@@ -113,7 +113,7 @@ class DelegationsWorld(FilesWorld):
     def more_work(self) -> bool:
         return self._faults_on
 
-    def client_crashed(self, node: Mount) -> None:
+    def client_crashed(self, node: DelegationClient) -> None:
         node.crash()
         self._incarnations += 1
         if self._incarnations >= 2:  # each dead lease costs patience
@@ -170,7 +170,7 @@ class DelegationsWorld(FilesWorld):
             self._await_answers(self.clients[place])
             self._pass(10 * self.network.weather.delay_s)  # for a lease to be opened, or an object taken
 
-    def _keep_changing(self, mount: Mount) -> None:
+    def _keep_changing(self, mount: DelegationClient) -> None:
         """As tar does with each file."""
         files = sorted(filter(mount.client.tenure.copies.has, mount.folder.work.files))
         if files and self.chance.random() < 0.3:
@@ -194,14 +194,14 @@ class DelegationsWorld(FilesWorld):
             self._pass(chance.choice((0.0, 0.0, 6 * self.network.weather.delay_s, 0.04)))
             self._change(self.clients[place])
 
-    def _change(self, mount: Mount) -> None:
+    def _change(self, mount: DelegationClient) -> None:
         files = sorted(filter(mount.client.tenure.copies.has, mount.folder.work.files))
         if files and self.chance.random() < 0.7:
             mount.chmod(self.chance.choice(files))
         else:
             mount.burst(mount.folder.work, 1)
 
-    def _look(self, reader: Mount, place: int) -> None:
+    def _look(self, reader: DelegationClient, place: int) -> None:
         """Have a client read what a holder has acknowledged last."""
         index = self.clients[place].address.index
         done = [asked for asked in self.oracles.asked.values() if asked.client == index and asked.acknowledged < inf]
@@ -243,7 +243,7 @@ class DelegationsWorld(FilesWorld):
             self.clock.step()
         self.client_crashed(self.clients[place])
 
-    def _await_answers(self, client: Mount) -> None:
+    def _await_answers(self, client: DelegationClient) -> None:
         end = self.clock.now + 3.0
         while client.up and client.procedures() and self.clock.now < end:
             self.clock.step()

@@ -33,11 +33,11 @@ from qunfs.protocol.model.packing import pack
 from tests.simulation.delegations_oracles import GRACE_S, Asked
 from tests.simulation.delegations_readers import Sight
 from tests.simulation.files import CRED, FilesClient
-from tests.simulation.memory_journal import MemoryJournal
-from tests.simulation.objects import unpack
 from tests.simulation.oracles import Violation
 from tests.simulation.stalling import Stalling
 from tests.support.file_work import Drawn, TreeWork
+from tests.support.ledgers import unpack
+from tests.support.memory_journal import MemoryJournal
 
 if TYPE_CHECKING:
     from tests.simulation.delegations import DelegationsWorld
@@ -87,7 +87,7 @@ class Folder:
     log: list[str] = field(default_factory=list)
 
 
-class Mount(Stalling):
+class DelegationClient(Stalling):
     """Works in bursts, mostly in a directory of its own."""
 
     MACHINE, BUFFERS = Holder, (4, 100, 100)
@@ -282,7 +282,7 @@ class Mount(Stalling):
             self.world.journal.excused.add(procedure)
 
 
-class Abuser(Mount):
+class Abuser(DelegationClient):
     """Takes objects under leases that it never returns or never opened, and shows the leases of others.
 
     Some of its leases write back.  It answers the readers of those late or never.
@@ -297,7 +297,7 @@ class Abuser(Mount):
         for client in (index, *((1, 2, 3) if world.has_forged_passes else ())):
             self.client._context.passes.add(pass_for_all(new_lease(client, TAG, 0)))
 
-    def abuse(self, victim: Mount) -> None:
+    def abuse(self, victim: DelegationClient) -> None:
         """Go for a mount's lease or directory."""
         obj, lease = victim.folder.work.tree.top, victim.client.tenure.lease
         if lease and self.chance.random() < 0.3:

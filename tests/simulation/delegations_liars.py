@@ -23,7 +23,7 @@ from qunfs.protocol.model.operation import Call, Code, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.replica.state_machine import Send
-from tests.simulation.delegations_clients import TAG, Mount
+from tests.simulation.delegations_clients import TAG, DelegationClient
 from tests.simulation.files import CRED, FilesClient
 from tests.simulation.liars import Liar
 
@@ -73,7 +73,7 @@ def _without_leases(told: Told) -> Told:
     return told._replace(code=Code(code), answer=answer)
 
 
-class Pest(Mount):
+class Pest(DelegationClient):
     """This client may only read.  It takes every step of a holder's lease as soon as it can, also the holder's own."""
 
     def __init__(

@@ -26,12 +26,12 @@ from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.state_machine import Send
 from qunfs.protocol.store.interface import NO_ROWS, Overlay
-from tests.simulation.clock import Clock
 from tests.simulation.files_journal import TreeOracles
 from tests.simulation.justified import Justification
-from tests.simulation.objects import unpack
 from tests.simulation.oracles import Violation
 from tests.simulation.watched import Change, HistoryChanged
+from tests.support.ledgers import unpack
+from tests.support.simulated_clock import Clock
 
 NUMBERS: Final = range(100_002, 101_000)
 """These versions stand for no protocol."""

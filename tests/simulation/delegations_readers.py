@@ -10,9 +10,9 @@ from qunfs.protocol.model.lease import writes_back
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call
 from tests.simulation.delegations_oracles import Asked, DelegationOracles, answer_of
 from tests.simulation.files_journal import FilesJournal, Procedure, TreeOracles
-from tests.simulation.linearizability import Operation
 from tests.simulation.oracles import Violation
 from tests.support.file_work import Tree
+from tests.support.linearizability import Operation
 
 
 @dataclass

@@ -21,13 +21,13 @@ from qunfs.objects.ids import RESERVED_MAX, ROOT, TOPOLOGY, is_directory
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.operation import Answer, Call, Credentials
 from tests.simulation.clients import ClientNode
-from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.simulation.files_journal import FilesJournal, Procedure, TreeOracles
 from tests.simulation.files_rogue import FilesRogue
 from tests.simulation.oracles import Violation
 from tests.simulation.world import World
 from tests.support.file_work import Drawn, Tree, TreeWork, make_tree
 from tests.support.local_qu import LocalQu
+from tests.support.simulated_clock import WALL_ORIGIN_NS
 
 if TYPE_CHECKING:
     from qunfs.protocol.model.operation import QueryUpdate

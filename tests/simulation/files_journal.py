@@ -7,11 +7,11 @@ from typing import Any, Final
 from qunfs.objects.codes import ftype3
 from qunfs.objects.ids import TOPOLOGY, is_directory
 from qunfs.objects.state import ENTRY_ROWS, TARGET_ROW, unpack_attributes, unpack_entry
-from tests.nfs.tree import check_objects
-from tests.simulation.linearizability import Operation, Result, Verdict, check
 from tests.simulation.oracles import Oracles, Violation
-from tests.simulation.reference import Entries, Mode, Modes, filesystem
 from tests.support.file_work import READING, Drawn, Tree
+from tests.support.linearizability import Operation, Result, Verdict, check
+from tests.support.reference_model import Entries, Mode, Modes, filesystem
+from tests.support.tree_invariants import check_objects
 
 MAKING: Final = frozenset({"create", "mkdir", "symlink"})
 POSTPONED: Final = "JUKEBOX"

@@ -3,7 +3,7 @@
 Checked at each completion: an update reported done is established, and a query returns an established state no older
 than the newest one that was established when it began.  Checked at the end: strict serializability, twice.  Once from
 the order in which the replicas' ledgers show what took effect; and once from outside, by a search for any order that
-explains what clients were told and the states that are left (:mod:`tests.simulation.linearizability`).  Operations
+explains what clients were told and the states that are left (:mod:`tests.support.linearizability`).  Operations
 whose client crashed or that never completed may or may not have taken effect.
 """
 
@@ -13,10 +13,10 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any, Final
 
-from tests.simulation.linearizability import Operation, Verdict, check
-from tests.simulation.objects import entries, unpack
 from tests.simulation.oracles import Oracles, Violation
-from tests.simulation.reference import DEAD, REMOVED, simulated
+from tests.support.ledgers import entries, unpack
+from tests.support.linearizability import Operation, Verdict, check
+from tests.support.reference_model import DEAD, REMOVED, simulated
 
 SEARCHED_MAX: Final = 60
 """Operations of a run that is searched for an order; longer ones are counted."""

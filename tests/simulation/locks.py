@@ -15,15 +15,15 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OutcomeUnknown
 from qunfs.protocol.replica.admission import Rights, Squash
 from tests.simulation.files import CRED, Core, FilesWorld
-from tests.simulation.locks_clients import ALICE, BOB, Site
+from tests.simulation.locks_clients import ALICE, BOB, LockingProcess
 from tests.simulation.locks_oracles import CELLS, LockOracles, LocksJournal
 from tests.simulation.locks_rogue import DEEDS, MALLORY, Intruder
 from tests.simulation.locks_writeback import QueueingSite, QueueJournal
-from tests.simulation.memory_journal import MemoryJournal
 from tests.simulation.oracles import Violation
 from tests.simulation.servers import READ_WRITE
 from tests.simulation.world import ROGUES
 from tests.support.file_work import Tree
+from tests.support.memory_journal import MemoryJournal
 
 STEPS: Final = 8
 TROUBLES: Final = (*("stall", "suspend", "cut") * 2, "deaf", "kill", "restart", "grace", "outage", "none")
@@ -98,11 +98,11 @@ class LocksWorld(FilesWorld):
         self._intruder = Intruder(self, ROGUES) if self.chance.random() < 0.5 else None
         self.clients = [*self.sites, *([self._intruder] if self._intruder else [])]
 
-    def _site(self, slot: int, index: int, last: Site | None = None) -> Site:
+    def _site(self, slot: int, index: int, last: LockingProcess | None = None) -> LockingProcess:
         """``last``: the run before it at its place."""
         number, place = next(self._numbers), last.place if last else self.chance.randbytes(8)
         if not self.writes_back:
-            return Site(self, index, number, place)
+            return LockingProcess(self, index, number, place)
         return QueueingSite(self, index, number, place, self.diaries[slot], last.folder if last else MemoryJournal())
 
     # ---- what its parts ask
@@ -180,7 +180,7 @@ class LocksWorld(FilesWorld):
             self.clock.after(chance.choice((0.01, 0.1)), lambda: self._intruder.abuse(chance.choice(DEEDS)))
         self._pass(chance.choice((0.0, 0.02, 0.3, 1.0, 3.0)))
 
-    def _crowd(self, site: Site) -> None:
+    def _crowd(self, site: LockingProcess) -> None:
         """Two programs hand a lock to each other while a third waits elsewhere."""
         lock = self._record_lock()
         other, first = self.chance.choice(self.sites), self._lock(lock)
@@ -246,7 +246,7 @@ class LocksWorld(FilesWorld):
                 other.begin(partial(revoke, attempt.claim))
         self._pass(1.0)
 
-    def _strike(self, site: Site, trouble: str, seconds: float) -> Site:
+    def _strike(self, site: LockingProcess, trouble: str, seconds: float) -> LockingProcess:
         """The site, or its successor."""
         if trouble in ("stall", "suspend"):
             site.stall(seconds, is_suspended=trouble == "suspend")
@@ -264,12 +264,12 @@ class LocksWorld(FilesWorld):
             return self._kill(site, trouble)
         return site
 
-    def _cut(self, site: Site, seconds: float, is_deaf: bool) -> None:
+    def _cut(self, site: LockingProcess, seconds: float, is_deaf: bool) -> None:
         for server in self.servers:
             ends = (server.address, site.address) if is_deaf else (site.address, server.address)
             self.network.block(*ends, seconds)
 
-    def _kill(self, site: Site, trouble: str) -> Site:
+    def _kill(self, site: LockingProcess, trouble: str) -> LockingProcess:
         site.crash()
         heritage = [attempt for attempt in self.journal.held() if attempt.site is site and not attempt.is_broken]
         for attempt in self.journal.operations:

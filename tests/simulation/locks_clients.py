@@ -34,7 +34,7 @@ GRACE_S: Final = 3.0
 class _Core(Core):
     """Tells the oracles of claims and revocations, and now and then loses an answer."""
 
-    def __init__(self, site: "Site") -> None:
+    def __init__(self, site: "LockingProcess") -> None:
         self._site, self._world, self._journal = site, site.world, site.world.journal
 
     async def update(self, call: Call) -> bytes:
@@ -56,7 +56,7 @@ class _Core(Core):
 class Cache:
     """As in the file layer, a commit lays what was written over the file as it is then."""
 
-    def __init__(self, site: "Site") -> None:
+    def __init__(self, site: "LockingProcess") -> None:
         self._site, self._world = site, site.world
         self._roots: dict[int, bytes] = {}
         self._dirty: dict[int, dict[int, int]] = {obj: {} for obj in site.world.files}
@@ -121,7 +121,7 @@ class Cache:
                     self._dirty[file] = {}
 
 
-class Site(Process):
+class LockingProcess(Process):
     """One run of a mount or an NFS server."""
 
     world: "LocksWorld"

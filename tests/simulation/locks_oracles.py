@@ -21,7 +21,7 @@ from tests.simulation.oracles import Violation
 if TYPE_CHECKING:
     from qunfs.locks.ranges import Lock
     from tests.simulation.locks import LocksWorld
-    from tests.simulation.locks_clients import Site
+    from tests.simulation.locks_clients import LockingProcess
 
 CELLS: Final = 4
 ROOT: Final = struct.Struct(f">x{CELLS}Q")
@@ -58,7 +58,7 @@ def clash(one: Units, other: Units) -> bool:
 class Attempt:
     """A request of a program, and the lock that comes of it."""
 
-    site: "Site"
+    site: "LockingProcess"
     lock: "Lock"
     began: float
     units: Units
@@ -101,10 +101,10 @@ class LocksJournal:
         self._unsettled: set[int] = set()
         self._cells = dict.fromkeys((*world.files, *world.beside.values()), cells_of(None))
         self.claims: dict[int, dict[bytes, tuple]] = {obj: {} for obj in world.files}
-        self.revokers: dict[bytes, Site] = {}
+        self.revokers: dict[bytes, LockingProcess] = {}
         self.forced: set[bytes] = set()
         """Claims that somebody has tried to break without waiting."""
-        self.owners: dict[bytes, Site] = {}
+        self.owners: dict[bytes, LockingProcess] = {}
         self.orphans: set[bytes] = set()
         """Claims of which their maker was not told."""
         self.squatted: set[int] = set()
@@ -119,7 +119,7 @@ class LocksJournal:
 
     # ---- what programs report
 
-    def begin(self, site: "Site", lock: "Lock") -> Attempt:
+    def begin(self, site: "LockingProcess", lock: "Lock") -> Attempt:
         attempt = Attempt(site, lock, self._clock.now, units((lock.kind, lock.start, lock.end, lock.exclusive)))
         self._world.trace(f"asked for: {attempt}")
         self.operations.append(attempt)
@@ -193,7 +193,7 @@ class LocksJournal:
     def held(self) -> list[Attempt]:
         return [attempt for attempt in self._open() if attempt.is_held]
 
-    def lost(self, site: "Site", locks: list["Lock"]) -> None:
+    def lost(self, site: "LockingProcess", locks: list["Lock"]) -> None:
         self.seen["locks lost"] += len(locks)
         for attempt in self.held():
             is_lost = attempt.site is site and any(lock.pid == attempt.lock.pid for lock in locks)

@@ -11,10 +11,10 @@ from qunfs.objects.lock_names import revocation_list_of
 from qunfs.objects.state import ATTRIBUTES_ROW, unpack_attributes
 from qunfs.protocol.model.errors import OutcomeUnknown
 from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains, new_lease, object_of
-from tests.simulation.locks_clients import ALICE, Site
+from tests.simulation.locks_clients import ALICE, LockingProcess
 from tests.simulation.locks_oracles import Attempt, LocksJournal
-from tests.simulation.memory_journal import MemoryJournal
 from tests.simulation.oracles import Violation
+from tests.support.memory_journal import MemoryJournal
 
 if TYPE_CHECKING:
     from tests.simulation.locks import LocksWorld
@@ -23,7 +23,7 @@ WARMING_MAX: Final = 40
 """Updates after which a front end has its diary, unless it pauses after a recall."""
 
 
-class QueueingSite(Site):
+class QueueingSite(LockingProcess):
     """``folder`` is the journal, which the next run at its place gets."""
 
     def __init__(

@@ -19,15 +19,15 @@ from qunfs.objects.resize_methods import PAGE_BYTES
 from qunfs.objects.state import ATTRIBUTES_ROW, unpack_attributes
 from qunfs.protocol.model.change_feed_pages import DEAD, ID_BYTES
 from qunfs.protocol.model.operation import TYPE_KEY
-from tests.simulation.clock import WALL_ORIGIN_NS
-from tests.simulation.objects import entries, pack
 from tests.simulation.oracles import Violation
 from tests.simulation.resizes import ResizeWorld
-from tests.simulation.resizes_clients import Mount
+from tests.simulation.resizes_clients import ResizeClient
 from tests.simulation.resizes_files import two_files
 from tests.simulation.resizes_ledgers import Ledgers, Work
 from tests.simulation.resizes_mover import Key
 from tests.simulation.resizes_servers import ServerSet
+from tests.support.ledgers import entries, pack
+from tests.support.simulated_clock import WALL_ORIGIN_NS
 
 ADMIN: Final = 8
 FILLER: Final = {b"f": bytes(PAGE_BYTES), b"m": bytes(PAGE_BYTES)}
@@ -186,13 +186,13 @@ class MirrorWorld(ResizeWorld):
         if mtime and unpack_attributes(rows_in(mirror, two_files()[1])[ATTRIBUTES_ROW]).mtime < mtime:
             raise Violation(f"write-back: the mirror lacks the acknowledged mtime {mtime}")
 
-    async def _keep_working(self, mount: Mount) -> None:
+    async def _keep_working(self, mount: ResizeClient) -> None:
         while self._updates_left:
             self._updates_left -= 1
             await self._work(mount)
 
     def _die_in_an_update(self) -> None:
-        mount = Mount(self, ADMIN - 1)
+        mount = ResizeClient(self, ADMIN - 1)
         mount.sends_left = self.chance.randrange(1, 3 * self.old.quorums.n)
         self._mounts.append(mount)
         mount.run(partial(self._work, mount))

@@ -24,9 +24,9 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.model.quorum import servers_of
-from tests.simulation.clock import Clock
 from tests.simulation.network import Address, Link, Network, Node, Weather
 from tests.simulation.trace import history, short
+from tests.support.simulated_clock import Clock
 
 if TYPE_CHECKING:
     from tests.simulation.stories import Story

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final, NamedTuple, Protocol
 
-from tests.simulation.clock import Clock
+from tests.support.simulated_clock import Clock
 
 BROKEN_NOTICE_S: Final = 0.002
 

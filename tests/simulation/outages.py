@@ -20,7 +20,7 @@ from tests.simulation.burials_world import Sexton
 from tests.simulation.files import FilesWorld
 from tests.simulation.network import Weather
 from tests.simulation.oracles import Violation
-from tests.simulation.outages_clients import Folder, Mount
+from tests.simulation.outages_clients import Folder, OutageClient
 from tests.simulation.outages_oracles import MAKING, WRITING, OutageOracles, Place, Told, Update
 from tests.simulation.servers import READ_WRITE
 
@@ -62,7 +62,7 @@ class OutagesWorld(FilesWorld):
     LIAR, SERVER = Undertaker, Sexton
     skews = 1.0
     oracles: OutageOracles
-    clients: list[Mount]
+    clients: list[OutageClient]
 
     # ---- making it
 
@@ -93,10 +93,10 @@ class OutagesWorld(FilesWorld):
     def _make_clients(self) -> None:
         self._incarnations, self._faults_on, self.rogues = 0, True, []
         self.has_local_contents = self.chance.random() < 0.25
-        self._absent: list[Mount] = []
+        self._absent: list[OutageClient] = []
         second = self.chance.choice((Mode.ASYNC, Mode.WRITE_THROUGH))
         modes = (Mode.ASYNC, second, self.chance.choice((Mode.WRITE_THROUGH, Mode.NONE)))
-        self.clients = [Mount(self, index, 0, Folder(mode)) for index, mode in zip(MOUNTS, modes, strict=True)]
+        self.clients = [OutageClient(self, index, 0, Folder(mode)) for index, mode in zip(MOUNTS, modes, strict=True)]
 
     def name_of(self, obj: int) -> str:
         self.oracles.know(obj)
@@ -128,7 +128,7 @@ class OutagesWorld(FilesWorld):
 
     # ---- work
 
-    def _draw(self, mount: Mount, kind: str, near: Sequence[int]) -> Update | None:
+    def _draw(self, mount: OutageClient, kind: str, near: Sequence[int]) -> Update | None:
         """An update of one of some objects or of what is in them, unless none fits."""
         chance, places = self.chance, mount.folder.places
         kind = "report" if self.has_local_contents and kind in ("append", "rewrite") else kind
@@ -155,13 +155,13 @@ class OutagesWorld(FilesWorld):
             return None
         return update if self.oracles.can_tell_apart(update) else None
 
-    def _new_place(self, mount: Mount, directory: int, number: int) -> Place:
+    def _new_place(self, mount: OutageClient, directory: int, number: int) -> Place:
         """Often a name that another mount has just given."""
         recent = [other.places[-1] for other in self.oracles.updates[-8:] if other.places]
         taken = [place for place in recent if place[0] == directory and place not in mount.folder.places.values()]
         return self.chance.choice(taken) if taken and self.chance.random() < 0.4 else (directory, b"%d" % number)
 
-    def _do(self, mount: Mount, update: Update | None) -> None:
+    def _do(self, mount: OutageClient, update: Update | None) -> None:
         if update is not None:
             self.oracles.updates.append(update)
             objects = self.names([obj for obj in (update.obj, update.victim) if obj])
@@ -169,14 +169,14 @@ class OutagesWorld(FilesWorld):
             self.trace(f"{update} begins: {objects} {places}")
             mount.do(update)
 
-    def _work_on(self, mount: Mount, near: Sequence[int], kinds: Sequence[str], patience_s: float) -> None:
+    def _work_on(self, mount: OutageClient, near: Sequence[int], kinds: Sequence[str], patience_s: float) -> None:
         """Make updates one after the other, for as long as their answers come in time."""
         for kind in kinds:
             self._do(mount, self._draw(mount, kind, near))
             if not self._await(lambda: not mount.is_waiting(), patience_s):
                 return
 
-    def _finish(self, mount: Mount) -> None:
+    def _finish(self, mount: OutageClient) -> None:
         if not self._await(mount.idle, DONE_WITHIN_S):
             waiting = ", ".join(map(str, mount.under_way_now)) or "its backlog"
             raise Violation(f"liveness: {mount.address} is not done with {waiting}; its log has {mount.folder.log}")
@@ -201,7 +201,7 @@ class OutagesWorld(FilesWorld):
         self._conclude()
         self._sum_up()
 
-    def _episode(self, mount: Mount) -> list[int]:
+    def _episode(self, mount: OutageClient) -> list[int]:
         """Send a mount away in the middle of its work; the directories in which it has worked."""
         chance = self.chance
         self._set_wrong_clock(0.2)
@@ -220,7 +220,7 @@ class OutagesWorld(FilesWorld):
         self._sweep(self._sextons if away_s > HOUR_S else [])
         return near
 
-    def _lose_an_answer(self, mount: Mount, other: Mount) -> None:
+    def _lose_an_answer(self, mount: OutageClient, other: OutageClient) -> None:
         """A liar and a fast clock agree only about what was removed a moment ago, which few episodes bring about."""
         chance = self.chance
         self._set_wrong_clock(0.0)
@@ -235,7 +235,7 @@ class OutagesWorld(FilesWorld):
         self._set_wrong_clock(1.0)
         self._come_back(mount, near)
 
-    def _prepare(self, mount: Mount) -> list[int]:
+    def _prepare(self, mount: OutageClient) -> list[int]:
         """Give a mount a directory with files, which are delegated to it if it writes back; that directory."""
         self._leap(700.0)  # a mount takes no lease for some minutes after a recall
         self._pass(0.02)
@@ -260,7 +260,7 @@ class OutagesWorld(FilesWorld):
         self._finish(mount)
         return near
 
-    def _lose_touch(self, mount: Mount, near: Sequence[int]) -> bool:
+    def _lose_touch(self, mount: OutageClient, near: Sequence[int]) -> bool:
         """Have a mount work while its requests or their replies begin to get lost; whether all servers go down."""
         chance = self.chance
         steps = chance.randint(3, 9) if mount.folder.mode is Mode.ASYNC else chance.randint(1, 3)
@@ -274,7 +274,7 @@ class OutagesWorld(FilesWorld):
         self._pass(chance.choice((0.001, 0.05, 0.05)))
         return how == "outage"
 
-    def _disturb(self, mount: Mount, how: str) -> None:
+    def _disturb(self, mount: OutageClient, how: str) -> None:
         """A mount that is to go deaf still hears what it reads before it writes."""
         end = self.clock.now + 0.02
         while any(update.sign not in self.oracles.by_sign for update in mount.under_way_now) and self.clock.now < end:
@@ -326,18 +326,18 @@ class OutagesWorld(FilesWorld):
                 server.sweep(hurried=True)
             self._await(lambda due=due: not any(server.replica.busy() for server in due), 3.0)
 
-    def _wake(self, mount: Mount) -> Mount:
+    def _wake(self, mount: OutageClient) -> OutageClient:
         """The same mount, or if that was killed a new one with its journal."""
         if not mount.up:
             self._incarnations += 1
             place = self.clients.index(mount)
-            mount = self.clients[place] = Mount(self, mount.address.index, self._incarnations, mount.folder)
+            mount = self.clients[place] = OutageClient(self, mount.address.index, self._incarnations, mount.folder)
         self.trace(f"{mount.address} is back")
         mount.resume()
         mount.reconnect()
         return mount
 
-    def _come_back(self, mount: Mount, near: Sequence[int]) -> None:
+    def _come_back(self, mount: OutageClient, near: Sequence[int]) -> None:
         """A paused machine works for a while before its clock is set, and any mount may be killed as it catches up."""
         chance, mount = self.chance, self._wake(mount)
         if mount.client.backlog.entries and chance.random() < 0.25:

@@ -23,9 +23,9 @@ from qunfs.protocol.model.lease import LEASE_S
 from qunfs.protocol.model.operation import Answer, Call
 from tests.simulation.clients import ClientNode
 from tests.simulation.files import CRED
-from tests.simulation.memory_journal import MemoryJournal
 from tests.simulation.network import Link
 from tests.simulation.outages_oracles import MAKING, Place, Told, Update
+from tests.support.memory_journal import MemoryJournal
 
 if TYPE_CHECKING:
     from tests.simulation.outages import OutagesWorld
@@ -65,7 +65,7 @@ class _Over(Exception):
 class _Core:
     """The update core of one procedure.  It does what the driver of a mount does, and tells the oracles."""
 
-    def __init__(self, mount: "Mount", update: Update | None = None) -> None:
+    def __init__(self, mount: "OutageClient", update: Update | None = None) -> None:
         self._mount, self._update = mount, update
         self.index, self.removed = mount.address.index, mount.client.removed
 
@@ -113,7 +113,7 @@ class _Repeating(_Core):
         raise _Over
 
 
-class Mount(ClientNode):
+class OutageClient(ClientNode):
     """The production holder with its backlog.  Block servers are left out: a root stands for its contents."""
 
     MACHINE, BUFFERS = Holder, (100,)

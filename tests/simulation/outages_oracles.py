@@ -16,10 +16,10 @@ from qunfs.protocol.model.history import Candidate
 from qunfs.protocol.model.operation import RESERVED_PREFIX
 from qunfs.protocol.model.quorum import QuorumSystem
 from tests.simulation.burials_oracles import BurialOracles
-from tests.simulation.clock import Clock
 from tests.simulation.files_journal import TreeOracles
 from tests.simulation.oracles import Violation
 from tests.simulation.watched import Change
+from tests.support.simulated_clock import Clock
 
 Place = tuple[int, bytes]
 """A directory and a name."""

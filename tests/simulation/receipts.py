@@ -16,9 +16,9 @@ from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.operation import Call
 from tests.simulation.files import FilesClient, FilesWorld
 from tests.simulation.files_journal import FILESYSTEM, FilesJournal, Procedure, TreeOracles
-from tests.simulation.linearizability import STEPS_MAX, Operation, Result, check
-from tests.simulation.reference import States, filesystem
 from tests.support.file_work import Drawn, Tree
+from tests.support.linearizability import STEPS_MAX, Operation, Result, check
+from tests.support.reference_model import States, filesystem
 
 NAMING: Final = frozenset({"create", "mkdir", "symlink", "link", "remove", "rmdir", "rename"})
 """The procedures that leave receipts."""

@@ -21,17 +21,17 @@ from qunfs.protocol.model.operation import FINAL_KEY
 from qunfs.protocol.model.quorum import mask_of, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
 from qunfs.resize.objects import ObjectMover
-from tests.simulation.clock import Clock
 from tests.simulation.files import Core
-from tests.simulation.objects import unpack
 from tests.simulation.oracles import Violation
-from tests.simulation.reference import DEAD
-from tests.simulation.resizes_clients import Mount
+from tests.simulation.resizes_clients import ResizeClient
 from tests.simulation.resizes_files import Lease, Lock, two_files
 from tests.simulation.resizes_ledgers import Ledgers, reading
 from tests.simulation.resizes_mover import Key, SimulatedTime
 from tests.simulation.resizes_servers import COPY, OPEN, SEAL, ServerSet
 from tests.simulation.world import Plan
+from tests.support.ledgers import unpack
+from tests.support.reference_model import DEAD
+from tests.support.simulated_clock import Clock
 
 NEW_SETS: Final = {
     0: ((1, 1), (1, 1), (1, 1), (0, 1), (0, 0)),
@@ -61,7 +61,7 @@ class ResizeWorld:
         )
         self.new = self._new_servers()
         self.is_sealing = False
-        self._writers = [Mount(self, index) for index in range(1, chance.choice((3, 3, 4)))]
+        self._writers = [ResizeClient(self, index) for index in range(1, chance.choice((3, 3, 4)))]
         self._lease = Lease(self) if chance.random() < 0.25 else None
         self._lock = Lock(self) if chance.random() < 0.25 else None
         self._on_files = [part for part in (self._lease, self._lock) if part is not None]
@@ -190,7 +190,7 @@ class ResizeWorld:
         self.until(lambda: self._is_idle() and (self._lease is None or self._lease.is_flushed()), "the mounts")
 
     def _judge(self) -> None:
-        reader = Mount(self, LAST_READER)
+        reader = ResizeClient(self, LAST_READER)
         self._mounts.append(reader)
         if self.new is not self.old:
             reader.follow()
@@ -264,7 +264,7 @@ class ResizeWorld:
         for part in self._on_files:
             part.stir()
 
-    async def _work(self, mount: Mount) -> None:
+    async def _work(self, mount: ResizeClient) -> None:
         work, call = self.ledgers.draw()
         self.trace(f"{mount.address} begins {work}")
         try:

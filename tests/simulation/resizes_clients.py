@@ -128,7 +128,7 @@ class Process:
             self.settle()
 
 
-class Mount(Process):
+class ResizeClient(Process):
     """A mount runs programs, which yield what they ask for or how long they rest."""
 
     client: Holder

@@ -17,13 +17,13 @@ from qunfs.objects.ids import ATTRIBUTES_TYPE, ROOT
 from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, badge_of
 from qunfs.objects.locks import END, PUBLISH
 from qunfs.protocol.model.operation import TYPE_KEY, Call
-from tests.simulation.clock import WALL_ORIGIN_NS
 from tests.simulation.files import CRED, Core
-from tests.simulation.memory_journal import MemoryJournal
-from tests.simulation.objects import pack, unpack
 from tests.simulation.oracles import Violation
-from tests.simulation.resizes_clients import Mount, sleep
+from tests.simulation.resizes_clients import ResizeClient, sleep
+from tests.support.ledgers import pack, unpack
 from tests.support.local_qu import LocalQu
+from tests.support.memory_journal import MemoryJournal
+from tests.support.simulated_clock import WALL_ORIGIN_NS
 
 if TYPE_CHECKING:
     from tests.simulation.resizes import ResizeWorld
@@ -54,8 +54,8 @@ class Lease:
     def __init__(self, world: "ResizeWorld") -> None:
         self._world, self._file = world, two_files()[1]
         self._service = MetadataService(Core(), 1, world.chance.getrandbits)
-        self._holder, self._reader = Mount(world, HOLDER, Holder), Mount(world, READER)
-        self._visitor = Mount(world, VISITOR)
+        self._holder, self._reader = ResizeClient(world, HOLDER, Holder), ResizeClient(world, READER)
+        self._visitor = ResizeClient(world, VISITOR)
         self.mounts = [self._holder, self._reader, self._visitor]
         self.counts = {"mtime": 0, "atime": 0}
         self._log: list[str] = []
@@ -130,28 +130,28 @@ class Lock:
 
     def __init__(self, world: "ResizeWorld") -> None:
         self._world, self._file = world, two_files()[2]
-        self.mounts = [Mount(world, index) for index in LOCKERS]
-        self._owner: Mount | None = None
+        self.mounts = [ResizeClient(world, index) for index in LOCKERS]
+        self._owner: ResizeClient | None = None
 
     def stir(self) -> None:
         mount = self._world.chance.choice(self.mounts)
         if not mount.programs:
             mount.run(partial(self._unlock if mount is self._owner else self._try, mount))
 
-    async def _publish(self, mount: Mount, held: tuple[object, ...]) -> nfsstat3:
+    async def _publish(self, mount: ResizeClient, held: tuple[object, ...]) -> nfsstat3:
         index = mount.address.index
         name = index.to_bytes(CLIENT_BYTES).ljust(NAME_BYTES, b"n")
         argument = pack((name, bool(held), False, False, 0, True, b"", held, (), ()))
         call = Call(PUBLISH, ((self._file, ATTRIBUTES_TYPE),), argument, CRED, self._file, lease=badge_of(index))
         return nfsstat3(unpack(split_report(await Core().update(call))[0])[0])
 
-    async def _try(self, mount: Mount) -> None:
+    async def _try(self, mount: ResizeClient) -> None:
         if await self._publish(mount, (_WHOLE_FILE,)) is nfsstat3.NFS3_OK:
             if self._owner is not None:
                 raise Violation(f"exclusion: {mount.address} gets the lock of {self._owner.address}")
             self._owner = mount
 
-    async def _unlock(self, mount: Mount) -> None:
+    async def _unlock(self, mount: ResizeClient) -> None:
         self._owner = None
         if await self._publish(mount, ()) is not nfsstat3.NFS3_OK:
             raise Violation(f"claims: that of {mount.address} is gone")

@@ -9,9 +9,9 @@ from qunfs.objects.resize_methods import PAGE_BYTES
 from qunfs.protocol.model.operation import Call, Context, MethodFailed, ObjectView, Registry
 from qunfs.protocol.model.removal import removed_at
 from tests.simulation.clients import CREDENTIALS
-from tests.simulation.objects import LEDGER, fetch, pack, remove
 from tests.simulation.oracles import Violation
-from tests.simulation.reference import DEAD
+from tests.support.ledgers import LEDGER, fetch, pack, remove
+from tests.support.reference_model import DEAD
 
 WRITE: Final = "ledger.write"
 PADDING: Final = b"k"

@@ -17,7 +17,7 @@ from tests.simulation.servers import READ_WRITE
 from tests.simulation.world import World
 
 if TYPE_CHECKING:
-    from tests.simulation.clock import Clock
+    from tests.support.simulated_clock import Clock
 
 CLIENTS: Final = 4
 OPERATIONS: Final = 300

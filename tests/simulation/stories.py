@@ -12,14 +12,14 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Status
 from qunfs.protocol.model.operation import Call
 from tests.simulation.clients import CREDENTIALS, ClientNode
-from tests.simulation.clock import Clock
 from tests.simulation.liars import Liar
 from tests.simulation.narration import Narrator, Said, StoryNetwork, named
 from tests.simulation.network import Address
-from tests.simulation.objects import LEDGER, pack
 from tests.simulation.servers import READ_WRITE
 from tests.simulation.trace import short
 from tests.simulation.world import Plan, World
+from tests.support.ledgers import LEDGER, pack
+from tests.support.simulated_clock import Clock
 
 Waits = Iterator[Callable[[], bool]]
 NEAR_S: Final = 0.001

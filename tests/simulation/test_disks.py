@@ -7,12 +7,11 @@ import pytest
 from qunfs.protocol.model.messages import Begin
 from qunfs.protocol.replica.incarnation_numbering import MARK_BITS, life_after
 from qunfs.protocol.replica.state_machine import Send
-from tests.mutants.catalogue import MUTANTS
-from tests.mutants.running import _in_child
 from tests.simulation import disks, life_liars
 from tests.simulation.campaign import MODES
 from tests.simulation.effects import EFFECTIVE, TOLD
-from tests.simulation.runner import Workers, complaint, run
+from tests.simulation.plans import clean
+from tests.simulation.runner import run
 from tests.simulation.tally import OF_THE_PAST, PATHS, Tally
 from tests.simulation.world import Plan, World
 
@@ -24,11 +23,7 @@ def test_lost_disks_cost_nothing() -> None:
     plans += [Plan(seed, 2, 3, mode, workload="disks") for seed in range(1000, 1003) for mode in MODES]
     plans += [Plan(seed, malevolent=1, workload="disks") for seed in (2013, 2023)]
     plans += [Plan(3026, mode="liveness", workload="disks")]
-    tally = Tally()
-    with Workers(len(os.sched_getaffinity(0))) as workers:
-        for outcome in workers.run(plans):
-            assert outcome.violation is None, f"python -m tests.simulation: {complaint(outcome)}"
-            tally.add(outcome)
+    tally = clean(plans, len(os.sched_getaffinity(0)))
     assert tally.total["disks lost"] > 100
     assert tally.total["taken over"] > 100
     assert tally.total["operations completed"] > 400
@@ -58,21 +53,6 @@ def test_a_liar_with_too_many_lives_is_noticed(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(disks, "lives_max", lambda seconds: 0)
     said = (run(Plan(seed, malevolent=1, workload="disks")).violation for seed in range(20))
     assert next(filter(None, said)).startswith("lives: ")
-
-
-def _first_violation(name: str) -> tuple[str, str] | None:
-    MUTANTS[name].apply()
-    violations = (run(Plan(seed, malevolent=1, workload="disks")).violation for seed in range(40))
-    return next(((name, violation) for violation in violations if violation), None)
-
-
-@pytest.mark.parametrize(
-    ("name", "why"), [("successors_are_new", "without having learnt"), ("one_word_renews_a_server", "has lost nothing")]
-)
-def test_the_oracles_notice(name: str, why: str) -> None:
-    found = _in_child(_first_violation, (name,), 600, "the simulator")
-    assert found is not None
-    assert why in found[1]
 
 
 def test_a_liar_leaves_no_start_behind_that_stops_its_successor() -> None:

@@ -18,10 +18,10 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Answer, Call, Credentials
-from tests.simulation.linearizability import Operation, Verdict, check
-from tests.simulation.reference import filesystem
 from tests.support.file_work import FileWork, Procedure, TreeWork, make_tree
+from tests.support.linearizability import Operation, Verdict, check
 from tests.support.local_qu import START_NS, LocalQu, State
+from tests.support.reference_model import filesystem
 
 CRED = Credentials(0, 0)
 CLIENTS = 4

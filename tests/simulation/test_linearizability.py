@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.simulation.linearizability import Model, Operation, State, Verdict, check
-from tests.simulation.reference import States, simulated
+from tests.support.linearizability import Model, Operation, State, Verdict, check
+from tests.support.reference_model import States, simulated
 
 LEGAL, ILLEGAL, GAVE_UP = Verdict.LEGAL, Verdict.ILLEGAL, Verdict.GAVE_UP
 

@@ -7,9 +7,9 @@ import pytest
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.operation import Operation
 from tests.simulation.campaign import MODES
+from tests.simulation.plans import clean, first_violation
 from tests.simulation.runner import run
 from tests.simulation.tally import PATHS
-from tests.simulation.test_resizes import _clean
 from tests.simulation.volumes_oracles import VolumeOracles
 from tests.simulation.world import Plan
 
@@ -26,7 +26,7 @@ def plan_of(seed: int) -> Plan:
 
 @pytest.mark.quick
 def test_a_few_seeds_break_no_rule() -> None:
-    total = _clean(map(plan_of, range(3))).total
+    total = clean(map(plan_of, range(3))).total
     assert [path for path in ("dir updates refused", "queries refused", "updates inside") if not total[path]] == []
 
 
@@ -35,17 +35,13 @@ def test_one_seed_is_one_run() -> None:
 
 
 def test_tens_of_seeds_walk_every_path() -> None:
-    total = _clean(map(plan_of, range(40)), jobs=2).total
+    total = clean(map(plan_of, range(40)), jobs=2).total
     assert [path for path in PATHS["volumes"] if not total[path]] == []
 
 
 @pytest.mark.long
 def test_a_thousand_seeds_break_no_rule() -> None:
-    assert _clean(map(plan_of, range(1000)), jobs=2).vain("volumes") == []
-
-
-def _first_violation() -> str:
-    return next(filter(None, (run(plan_of(seed)).violation for seed in range(40))), "")
+    assert clean(map(plan_of, range(1000)), jobs=2).vain("volumes") == []
 
 
 def _exempt(monkeypatch: pytest.MonkeyPatch, is_exempt: Callable[[Operation], bool]) -> None:
@@ -70,18 +66,18 @@ def test_the_oracles_notice_a_missing_check(
     monkeypatch: pytest.MonkeyPatch, is_exempt: Callable[[Operation], bool], why: str
 ) -> None:
     _exempt(monkeypatch, is_exempt)
-    assert _first_violation().startswith(why)
+    assert first_violation(map(plan_of, range(40))).startswith(why)
 
 
 @pytest.mark.parametrize("method", ["dir.create", "lock.publish", "group", "chain"])
 def test_the_oracles_notice_an_established_change(monkeypatch: pytest.MonkeyPatch, method: str) -> None:
     _exempt(monkeypatch, lambda call: call.method == method)
     monkeypatch.setattr(VolumeOracles, "report_admission", lambda *_: None)
-    assert _first_violation().startswith("confinement:")
+    assert first_violation(map(plan_of, range(40))).startswith("confinement:")
 
 
 @pytest.mark.pure
 @pytest.mark.parametrize("module", ["naming", "rename"])
 def test_the_oracles_notice_a_name_in_another_volume(monkeypatch: pytest.MonkeyPatch, module: str) -> None:
     monkeypatch.setattr(f"qunfs.objects.{module}.require_same_volume", lambda *_: None)
-    assert _first_violation().startswith("volume numbers:")
+    assert first_violation(map(plan_of, range(40))).startswith("volume numbers:")

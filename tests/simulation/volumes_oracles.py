@@ -24,10 +24,10 @@ from qunfs.protocol.model.operation import FINAL_KEY, Code, Operation, parse_ope
 from qunfs.protocol.model.private_ids import HASH_BITS, PRIVATE_RANGES
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 from tests.simulation.files_journal import FilesJournal, Procedure, TreeOracles
-from tests.simulation.linearizability import Operation as Step
 from tests.simulation.oracles import Violation
 from tests.simulation.watched import State
 from tests.support.file_work import Tree
+from tests.support.linearizability import Operation as Step
 
 ADMIN_METHODS: Final = ("fsck.", "load.", "volume.")
 

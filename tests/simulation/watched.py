@@ -3,7 +3,6 @@
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import Final
 
 from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
@@ -15,10 +14,9 @@ from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import Building, Difference, MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from tests.simulation.effects import Lie
+from tests.support.ledgers import NOTHING
 
 State = tuple[tuple[bytes, bytes], ...]
-NOTHING: Final[Mapping[int, Mapping[bytes, bytes]]] = {}
-"""The genesis of stores whose objects all begin empty."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,18 +11,18 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.quorum import mask_of, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
 from tests.simulation.clients import CROWD, ClientNode
-from tests.simulation.clock import Clock
 from tests.simulation.effects import Effects
 from tests.simulation.journal import Journal
 from tests.simulation.justified import Justification
 from tests.simulation.liars import Liar
 from tests.simulation.network import Address, Network, Weather
-from tests.simulation.objects import SIMULATED
 from tests.simulation.oracles import Oracles, Violation
 from tests.simulation.rogues import Rogue
 from tests.simulation.servers import READ_ONLY, READ_WRITE, BenignServer
 from tests.simulation.trace import show
-from tests.simulation.watched import NOTHING, Change
+from tests.simulation.watched import Change
+from tests.support.ledgers import NOTHING, SIMULATED
+from tests.support.simulated_clock import Clock
 
 STORM_EVENTS: Final = 3_000
 """How long the worst of it lasts; then faults get rarer, or clients might never have done anything."""

@@ -4,21 +4,21 @@ from contextlib import closing
 import pytest
 
 from qunfs import cluster
-from tests.snapshots.intruder import Servers
-from tests.snapshots.site import Site, running
-from tests.upkeep.conftest import patient_status
+from tests.support.intruder import Servers
+from tests.support.snapshot_cluster import SnapshotCluster, running
+from tests.support.upkeep_cluster import patient_status
 
 __all__ = ["patient_status"]
 
 
 @pytest.fixture(scope="module")
-def six() -> Iterator[Site]:
+def six() -> Iterator[SnapshotCluster]:
     with running(1) as made:
         yield made
 
 
 @pytest.fixture(scope="module")
-def one() -> Iterator[Site]:
+def one() -> Iterator[SnapshotCluster]:
     with running(0) as made:
         yield made
 
@@ -31,14 +31,14 @@ def stores(tmp_path) -> Iterator[Servers]:
 
 
 @pytest.fixture
-def site(six: Site) -> Site:
+def site(six: SnapshotCluster) -> SnapshotCluster:
     """A running six-server cluster with no files, blocks or snapshots."""
     six.clear()
     return six
 
 
 @pytest.fixture
-def small(one: Site) -> Site:
+def small(one: SnapshotCluster) -> SnapshotCluster:
     """A running one-server cluster with no files, blocks or snapshots."""
     one.clear()
     return one

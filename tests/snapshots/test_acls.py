@@ -8,11 +8,10 @@ from qunfs.objects.state import NO_EXTENSION
 from qunfs.protocol.model.operation import Credentials
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.tree_diff import follow, parse_path
-from tests.objects.acls import ACCESS, DEFAULT, SHARED, setfacl
-from tests.snapshots.site import Site
-from tests.snapshots.test_exact import below, without_kept
-from tests.snapshots.test_volumes import restore
-from tests.upkeep.house import User
+from tests.snapshots.trees import below, restore, without_kept
+from tests.support.acls import ACCESS, DEFAULT, SHARED, setfacl
+from tests.support.snapshot_cluster import SnapshotCluster
+from tests.support.upkeep_cluster import User
 
 pytestmark = pytest.mark.full
 
@@ -32,7 +31,7 @@ async def set_acls(user: User, *acls: tuple[str, str, bytes]) -> None:
 
 
 @pytest.mark.parametrize("how", ["--overwrite", "--exact"])
-def test_a_restore_sets_and_removes_acls(small: Site, how: str) -> None:
+def test_a_restore_sets_and_removes_acls(small: SnapshotCluster, how: str) -> None:
     small.planted()
     small.do(set_acls, ("/d", SHARED, DEFAULT), ("/d/large", SHARED, ACCESS))
     before = small.live()
@@ -49,7 +48,7 @@ def test_a_restore_sets_and_removes_acls(small: Site, how: str) -> None:
         assert restore(small, "/ --exact")["kept"] is None
 
 
-def test_a_copy_never_admits_a_user_whom_the_snapshot_refuses(small: Site, monkeypatch) -> None:
+def test_a_copy_never_admits_a_user_whom_the_snapshot_refuses(small: SnapshotCluster, monkeypatch) -> None:
     small.planted()
     small.do(set_acls, ("/d/large", "u::rw u:3000: g::r m::r o::r", ACCESS), ("/d/device", "u::rw g::rw o::", ACCESS))
     small.do(set_acls, ("/d/empty", SHARED, ACCESS), ("/d/\udcff\n/small", SHARED, ACCESS))

@@ -11,7 +11,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.browsing import AllSnapshots
-from tests.snapshots.intruder import attributes, directory, some_id
+from tests.support.intruder import attributes, directory, some_id
 
 HOME, FILE = some_id(1, True), some_id(2)
 

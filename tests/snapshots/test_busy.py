@@ -15,7 +15,7 @@ import pytest
 
 from qunfs import cluster
 from qunfs.host import processes
-from tests.snapshots.test_running import mounted, up
+from tests.snapshots.processes import mounted, up
 from tests.support.clusters import ASYNC
 from tests.support.programs import eventually
 

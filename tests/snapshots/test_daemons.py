@@ -16,13 +16,13 @@ from qunfs.health.collect import collect
 from qunfs.health.problems import verdict
 from qunfs.objects.ids import ROOT
 from qunfs.snapshots.catalog import Catalog
-from tests.nfsd.caller import Caller, ok
-from tests.nfsd.on_tcp import Link
-from tests.snapshots.intruder import Forger, directory
-from tests.snapshots.site import LARGE, remove_all, running
-from tests.snapshots.test_running import in_the_foreground, mounted, seen, up
+from tests.snapshots.processes import in_the_foreground, mounted, seen, up
+from tests.support.intruder import Forger, directory
+from tests.support.nfs_caller import Caller, ok
+from tests.support.nfs_tcp import Link
 from tests.support.programs import eventually, said, skip_without_fuse
-from tests.upkeep.house import User
+from tests.support.snapshot_cluster import LARGE, remove_all, running
+from tests.support.upkeep_cluster import User
 
 pytestmark = pytest.mark.full
 

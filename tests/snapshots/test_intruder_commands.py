@@ -23,8 +23,8 @@ from qunfs.snapshots.catalog import Catalog, choose
 from qunfs.snapshots.restoring import PinCheck, Restore
 from qunfs.snapshots.table import ID_BYTES, SnapshotReader
 from qunfs.snapshots.tree_diff import SubtreeCopy, follow
-from tests.snapshots.intruder import Forger, Table, attributes, directory, some_id
-from tests.upkeep.house import House, User
+from tests.support.intruder import Forger, Table, attributes, directory, some_id
+from tests.support.upkeep_cluster import UpkeepCluster, User
 
 pytestmark = pytest.mark.full
 
@@ -62,16 +62,16 @@ ODD: dict[str, Table] = {
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[House]:
+def shared() -> Iterator[UpkeepCluster]:
     with temporary_replicas(1, "async", contents="replicated") as system:
-        yield House(system.cluster)
+        yield UpkeepCluster(system.cluster)
 
 
 def forger_of(user: User) -> Forger:
     return Forger(user.blocks, user.survey.seal)
 
 
-def crash_of(house: House, command: str, *more: object) -> str:
+def crash_of(house: UpkeepCluster, command: str, *more: object) -> str:
     """Run a command, and return the end of its traceback if it prints one."""
     line = [*command.split(), str(house.cluster.directory), *map(str, more)]
     output = CliRunner().invoke(program(line), line, catch_exceptions=False).output
@@ -90,13 +90,13 @@ def side_by_side(cases: Sequence[Table]) -> Table:
     return whole | directory(ROOT, tops)
 
 
-def test_odd_rows_crash_no_command(shared: House, tmp_path: Path) -> None:
+def test_odd_rows_crash_no_command(shared: UpkeepCluster, tmp_path: Path) -> None:
     name = shared.do(lambda user: forger_of(user).forge(side_by_side(list(ODD.values()))))
     assert not crash_of(shared, "snapshot diff", name)
     assert not crash_of(shared, "dump", tmp_path / "dump", "--snapshot", name)
 
 
-def test_odd_rows_are_restored_or_refused(shared: House) -> None:
+def test_odd_rows_are_restored_or_refused(shared: UpkeepCluster) -> None:
     async def restore_each(user: User) -> None:
         core, n = user.survey.core, shared.cluster.n
         name = await forger_of(user).forge(side_by_side([{}, *ODD.values()]))
@@ -116,12 +116,12 @@ def test_odd_rows_are_restored_or_refused(shared: House) -> None:
 
 
 @pytest.mark.parametrize(("obj", "kind"), [(FILE, REG), (SUB, DIR)], ids=["file", "directory"])
-def test_late_ctime_crashes_no_command(shared: House, obj: int, kind: int) -> None:
+def test_late_ctime_crashes_no_command(shared: UpkeepCluster, obj: int, kind: int) -> None:
     name = shared.do(lambda user: forger_of(user).forge(SOUND | {(obj, b"a"): attributes(kind, ctime=2**63)}))
     assert not crash_of(shared, "snapshot diff", name, "--against", name)
 
 
-def test_odd_heads_and_nodes_crash_no_command(shared: House) -> None:
+def test_odd_heads_and_nodes_crash_no_command(shared: UpkeepCluster) -> None:
     async def forge(user: User) -> list[bytes]:
         forger, key = forger_of(user), ROOT.to_bytes(ID_BYTES) + b"a"
         sound, below = forger.build(SOUND), forger.add(msgpack.packb([(key, attributes(DIR))]))
@@ -144,7 +144,7 @@ def test_odd_heads_and_nodes_crash_no_command(shared: House) -> None:
     assert not crash_of(shared, "snapshot list", "--json")
 
 
-def test_snapshot_is_readable_beside_a_liar_if_copies_were_deleted_before_it(shared: House) -> None:
+def test_snapshot_is_readable_beside_a_liar_if_copies_were_deleted_before_it(shared: UpkeepCluster) -> None:
     async def thin_out(user: User) -> tuple[bytes, int]:
         """Leave a block on the first and the last server that a reader asks."""
         name = (await user.write(b"thesis", b"the only thesis")).root[1:]
@@ -163,7 +163,7 @@ def test_snapshot_is_readable_beside_a_liar_if_copies_were_deleted_before_it(sha
 
 
 def test_names_that_cut_the_table_small_cost_no_more_than_their_number(
-    shared: House, monkeypatch: pytest.MonkeyPatch
+    shared: UpkeepCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     prefix = ROOT.to_bytes(ID_BYTES) + state.ENTRY_ROWS
     names = [name for number in range(20_000) if not crc32(prefix + (name := b"%d" % number)) % 64]

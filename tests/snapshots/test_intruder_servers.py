@@ -29,7 +29,7 @@ from qunfs.snapshots import retention, schedule, scrubbing
 from qunfs.snapshots.catalog import Snapshot
 from qunfs.snapshots.tree_diff import SubtreeCopy, follow
 from qunfs.upkeep import reference_scan
-from tests.snapshots.intruder import (
+from tests.support.intruder import (
     ACCOMPLICE,
     DAY_NS,
     DAY_S,

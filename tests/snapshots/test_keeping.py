@@ -10,9 +10,9 @@ from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks.client import BlockClient
 from qunfs.cluster import config_updates
 from qunfs.snapshots.taking import SnapshotCreator
-from tests.snapshots.site import Site, destroy, remove_all, running
 from tests.support.programs import stopped
-from tests.upkeep.house import User, total
+from tests.support.snapshot_cluster import SnapshotCluster, destroy, remove_all, running
+from tests.support.upkeep_cluster import User, total
 
 pytestmark = pytest.mark.full
 
@@ -21,7 +21,7 @@ class Killed(BaseException):
     """This ends a command where it is, with no clean-up that talks to a server."""
 
 
-def test_all_servers_lose_their_disks_in_turn(site: Site) -> None:
+def test_all_servers_lose_their_disks_in_turn(site: SnapshotCluster) -> None:
     site.text("reload")
     before, taken = site.planted(), site.take()
     assert site.wreck() == 0
@@ -36,7 +36,7 @@ def test_all_servers_lose_their_disks_in_turn(site: Site) -> None:
     assert site.then(taken) == before
 
 
-def test_a_drop_after_a_replacement_spares_older_snapshots(site: Site) -> None:
+def test_a_drop_after_a_replacement_spares_older_snapshots(site: SnapshotCluster) -> None:
     before, old = site.planted(), site.take()
     since = next_second()
     site.lose_disk(0)
@@ -63,7 +63,7 @@ def next_second() -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(time.time()))  # The default clock lags by a tick.
 
 
-def test_dropping_the_oldest_frees_their_space_alone(site: Site) -> None:
+def test_dropping_the_oldest_frees_their_space_alone(site: SnapshotCluster) -> None:
     site.do(User.write, b"unwanted", os.urandom(100_000))
     site.planted()
     old, cut = site.take("--keep", "30d"), next_second()
@@ -80,7 +80,7 @@ def test_dropping_the_oldest_frees_their_space_alone(site: Site) -> None:
     assert (site.listed(), site.then(young)) == ([young], before)
 
 
-def test_prolonging_changes_only_the_date_and_never_shortens_it(small: Site) -> None:
+def test_prolonging_changes_only_the_date_and_never_shortens_it(small: SnapshotCluster) -> None:
     small.take("--keep", "2d")
     (first,) = small.json("snapshot list")["snapshots"]
     assert "--keep-max 31d" in small.text("snapshot prolong", "--keep", "31d", code=1)
@@ -115,7 +115,9 @@ def test_a_liar_and_a_server_that_is_down_leave_no_file_unprotected() -> None:
             assert site.then(taken) == before
 
 
-def test_a_taker_that_is_killed_at_any_step_leaves_nothing_listed_that_is_not_pinned(site: Site, monkeypatch) -> None:
+def test_a_taker_that_is_killed_at_any_step_leaves_nothing_listed_that_is_not_pinned(
+    site: SnapshotCluster, monkeypatch
+) -> None:
     before, run, left = site.planted(), BlockClient._run, 0
 
     async def until_killed(self, jobs):
@@ -155,7 +157,7 @@ def test_a_taker_that_is_killed_at_any_step_leaves_nothing_listed_that_is_not_pi
     assert listed_while_killed
 
 
-def test_a_lost_block_is_reported_and_stops_neither_the_snapshot_nor_the_scrub(small: Site) -> None:
+def test_a_lost_block_is_reported_and_stops_neither_the_snapshot_nor_the_scrub(small: SnapshotCluster) -> None:
     small.do(User.write, b"lost", b"gone")
     assert small.do(destroy)
     small.do(User.write, b"kept", b"here")
@@ -166,7 +168,7 @@ def test_a_lost_block_is_reported_and_stops_neither_the_snapshot_nor_the_scrub(s
     assert small.json("contents scrub")["damaged_snapshots"] == []
 
 
-def test_a_snapshot_that_has_lost_blocks_is_named(small: Site) -> None:
+def test_a_snapshot_that_has_lost_blocks_is_named(small: SnapshotCluster) -> None:
     small.planted()
     taken = small.take()
     small.do(remove_all)
@@ -179,7 +181,7 @@ def test_a_snapshot_that_has_lost_blocks_is_named(small: Site) -> None:
     assert "lost blocks" in small.text("snapshot prolong", taken, "--keep", "9d", code=4)
 
 
-def test_a_snapshot_that_has_lost_its_head_is_named(small: Site) -> None:
+def test_a_snapshot_that_has_lost_its_head_is_named(small: SnapshotCluster) -> None:
     small.planted()
     older, taken = small.take(), small.take()
     (segment,) = small.cluster.blocks_directory(0).glob("*.segment")
@@ -199,6 +201,6 @@ def test_a_snapshot_that_has_lost_its_head_is_named(small: Site) -> None:
         (("--label", "latest"), 2, "another label"),
     ],
 )
-def test_what_cannot_be_taken_is_explained(small: Site, words: tuple, code: int, why: str) -> None:
+def test_what_cannot_be_taken_is_explained(small: SnapshotCluster, words: tuple, code: int, why: str) -> None:
     assert why in small.text("snapshot take", *words, code=code)
     assert not small.listed()

@@ -9,7 +9,7 @@ import pytest
 from qunfs.blocks.messages import GET, Status
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
-from tests.snapshots.intruder import DAY_NS, INTRUDER, UPKEEP, directory
+from tests.support.intruder import DAY_NS, INTRUDER, UPKEEP, directory
 
 
 async def take(stores, client=UPKEEP, moment=True, is_copy=False):

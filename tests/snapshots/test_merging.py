@@ -10,16 +10,16 @@ import pytest
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.scan.walk import SUPERUSER
-from tests.snapshots.site import Site, remove_all
-from tests.snapshots.test_restoring import changes
+from tests.snapshots.trees import changes
 from tests.support.programs import PATIENCE_S, QUNFS
-from tests.upkeep.house import User
+from tests.support.snapshot_cluster import SnapshotCluster, remove_all
+from tests.support.upkeep_cluster import User
 
 pytestmark = pytest.mark.full
 
 
 @pytest.fixture
-def diverged(small: Site) -> Site:
+def diverged(small: SnapshotCluster) -> SnapshotCluster:
     small.do(User.write, b"db", b"old")
     small.do(User.write, b"db-wal", b"old")
     small.take()
@@ -30,7 +30,9 @@ def diverged(small: Site) -> Site:
 
 
 @pytest.mark.parametrize(("more", "db", "code"), [((), "leave   /db", 4), (("--overwrite",), "replace /db", 0)])
-def test_the_dry_run_and_the_warning_name_what_is_mixed(diverged: Site, more: tuple, db: str, code: int) -> None:
+def test_the_dry_run_and_the_warning_name_what_is_mixed(
+    diverged: SnapshotCluster, more: tuple, db: str, code: int
+) -> None:
     before, words = diverged.live(), ("snapshot restore", "latest", "/", *more)
     planned = diverged.text(*words, "--dry-run")
     assert diverged.live() == before
@@ -39,7 +41,7 @@ def test_the_dry_run_and_the_warning_name_what_is_mixed(diverged: Site, more: tu
         assert {db, "restore /db-wal", "leave   /newer"} <= set(map(str.strip, told.splitlines()))
 
 
-def test_there_is_no_warning_if_the_result_is_of_one_time(small: Site) -> None:
+def test_there_is_no_warning_if_the_result_is_of_one_time(small: SnapshotCluster) -> None:
     small.planted()
     small.take()
     small.do(remove_all)
@@ -48,7 +50,7 @@ def test_there_is_no_warning_if_the_result_is_of_one_time(small: Site) -> None:
 
 
 @pytest.mark.parametrize(("answer", "code"), [("", 1), ("y", 4), ("interrupt", 130), ("--yes", 4)])
-def test_a_terminal_is_asked_first(diverged: Site, answer: str, code: int) -> None:
+def test_a_terminal_is_asked_first(diverged: SnapshotCluster, answer: str, code: int) -> None:
     ours, theirs = pty.openpty()
     words = [*QUNFS, "snapshot", "restore", diverged.cluster.directory, "latest", "/", *{answer} & {"--yes"}]
     with subprocess.Popen(words, stdin=theirs, stderr=theirs) as process, open(ours, "r+b", 0) as terminal:
@@ -64,7 +66,7 @@ def test_a_terminal_is_asked_first(diverged: Site, answer: str, code: int) -> No
     assert ("/db-wal" in diverged.live()) == (code == 4)
 
 
-def test_split_hard_links_show_and_are_joined_again(small: Site) -> None:
+def test_split_hard_links_show_and_are_joined_again(small: SnapshotCluster) -> None:
     file = small.do(User.create, b"a")
     small.do(lambda user: user.service.link(SUPERUSER, file, ROOT, b"b"))
     before, joined = small.live(), small.take()
@@ -82,7 +84,9 @@ def test_split_hard_links_show_and_are_joined_again(small: Site) -> None:
 @pytest.mark.parametrize(
     ("mode", "is_used", "stays"), [(0o1777, False, True), (0o755, True, True), (0o755, False, False)]
 )
-def test_a_shared_target_keeps_its_owner_and_mode(small: Site, mode: int, is_used: bool, stays: bool) -> None:
+def test_a_shared_target_keeps_its_owner_and_mode(
+    small: SnapshotCluster, mode: int, is_used: bool, stays: bool
+) -> None:
     small.planted()
     small.take()
     target = small.do(lambda user: user.service.mkdir(SUPERUSER, ROOT, b"shared", sattr3(mode=mode))).obj

@@ -15,9 +15,10 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.garbage_collection import collect
-from tests.snapshots.site import Site, destroy, remove_all, running
+from tests.snapshots.trees import changes, ransom
 from tests.support.programs import said
-from tests.upkeep.house import User, said_here, total
+from tests.support.snapshot_cluster import SnapshotCluster, destroy, remove_all, running
+from tests.support.upkeep_cluster import User, said_here, total
 
 pytestmark = pytest.mark.full
 
@@ -26,26 +27,9 @@ async def stored(user: User) -> int:
     return (await user.blocks.usage(0)).blocks
 
 
-async def ransom(user: User) -> None:
-    """Rewrite a file, and set its time back."""
-    top = (await user.attributes(b"d")).fileid
-    was = (await user.service.lookup(SUPERUSER, top, b"large")).obj_attributes
-    version = await user.store(bytes(reversed(range(256))) * 2500)
-    await user.service.commit(
-        SUPERUSER, was.fileid, sattr3(size=was.size, mtime=was.mtime), None, version.root, time.time_ns()
-    )
-    await user.service.remove(SUPERUSER, top, b"soft")
-    await user.service.setxattr(SUPERUSER, top, b"user.more", b"")
-    await user.write(b"note", b"pay")
-
-
-def changes(site: Site, *words: str) -> dict:
-    return {one["path"]: one["what"] or one["change"] for one in site.json("snapshot diff", *words)["changes"]}
-
-
 @pytest.mark.quick
 @pytest.mark.usefixtures("patient_clients")
-def test_a_tree_comes_back_with_all_that_it_had_and_no_new_block(site: Site) -> None:
+def test_a_tree_comes_back_with_all_that_it_had_and_no_new_block(site: SnapshotCluster) -> None:
     before = site.planted()
     site.take("--label", "good")
     site.wreck()
@@ -58,7 +42,7 @@ def test_a_tree_comes_back_with_all_that_it_had_and_no_new_block(site: Site) -> 
     site.text("fsck")
 
 
-def test_nothing_is_replaced_unless_that_is_asked_for(small: Site) -> None:
+def test_nothing_is_replaced_unless_that_is_asked_for(small: SnapshotCluster) -> None:
     before, good = small.planted(), small.take()
     small.do(ransom)
     found = {"/d": ["xattrs"], "/d/large": ["contents"], "/d/\udcff\n/link": ["contents"], "/note": "added"}
@@ -72,7 +56,7 @@ def test_nothing_is_replaced_unless_that_is_asked_for(small: Site) -> None:
     assert "/note" in small.live()
 
 
-def test_one_file_gets_its_parents_and_the_link_that_has_survived(small: Site) -> None:
+def test_one_file_gets_its_parents_and_the_link_that_has_survived(small: SnapshotCluster) -> None:
     async def remove_below(user: User) -> None:
         top = (await user.attributes(b"d")).fileid
         await remove_all(user, (await user.service.lookup(SUPERUSER, top, b"\xff\n")).object)
@@ -88,7 +72,9 @@ def test_one_file_gets_its_parents_and_the_link_that_has_survived(small: Site) -
 
 
 @pytest.mark.parametrize("overwrite", [False, True])
-def test_a_restore_that_is_killed_at_any_update_can_be_run_again(small: Site, monkeypatch, overwrite: bool) -> None:
+def test_a_restore_that_is_killed_at_any_update_can_be_run_again(
+    small: SnapshotCluster, monkeypatch, overwrite: bool
+) -> None:
     before, good, update, left = small.planted(), small.take(), QuClient.update, 0
 
     async def until_killed(self, call):
@@ -141,7 +127,7 @@ def test_gc_beside_a_restore_just_before_the_date_takes_nothing(monkeypatch) -> 
         assert "there is no snapshot" in site.text("snapshot restore", "latest", "/f", code=1)
 
 
-def test_a_restore_stops_when_its_snapshot_is_dropped(small: Site, monkeypatch) -> None:
+def test_a_restore_stops_when_its_snapshot_is_dropped(small: SnapshotCluster, monkeypatch) -> None:
     async def dropping(self, *arguments, mkdir=MetadataService.mkdir):
         await trio.to_thread.run_sync(said, "snapshot", "drop", small.cluster.directory, "--since", "1h ago", "--yes")
         return await mkdir(self, *arguments)
@@ -160,7 +146,7 @@ def test_with_local_contents_the_commands_name_the_way_out(tmp_path, words: str)
     assert "qunfs contents enable" in said("snapshot", verb, made.directory, *more, code=1)
 
 
-def test_a_file_whose_blocks_are_lost_replaces_none(small: Site) -> None:
+def test_a_file_whose_blocks_are_lost_replaces_none(small: SnapshotCluster) -> None:
     small.do(User.write, b"f", b"lost")
     assert small.do(destroy)
     small.take(code=4)
@@ -170,7 +156,7 @@ def test_a_file_whose_blocks_are_lost_replaces_none(small: Site) -> None:
     assert "cannot be read in full" in small.text("snapshot restore", "latest", "/f", "--to", "/g", code=4)
 
 
-def test_a_file_whose_blocks_have_rotted_unnoticed_replaces_none(small: Site) -> None:
+def test_a_file_whose_blocks_have_rotted_unnoticed_replaces_none(small: SnapshotCluster) -> None:
     small.do(User.write, b"f", b"rots" * 100)
     small.take()
     sealed = ContentsCipher(small.cluster.contents_key()).seal(b"rots" * 100)
@@ -185,7 +171,7 @@ def test_a_file_whose_blocks_have_rotted_unnoticed_replaces_none(small: Site) ->
     assert small.do(User.read, b"f") == b"good"
 
 
-def test_links_hold_in_whatever_order_their_names_come_back(small: Site) -> None:
+def test_links_hold_in_whatever_order_their_names_come_back(small: SnapshotCluster) -> None:
     before = small.planted()
     small.take()
     small.do(remove_all)
@@ -195,7 +181,7 @@ def test_links_hold_in_whatever_order_their_names_come_back(small: Site) -> None
     assert "nothing was missing" in small.text("snapshot restore", "latest", "/d")
 
 
-def test_a_name_that_is_made_during_the_restore_stays(small: Site, monkeypatch) -> None:
+def test_a_name_that_is_made_during_the_restore_stays(small: SnapshotCluster, monkeypatch) -> None:
     async def after_another(self, cred, where, draft, to, name, *more, rename=MetadataService.rename):
         await self.symlink(cred, to, name, sattr3(), b"mine")
         return await rename(self, cred, where, draft, to, name, *more)
@@ -209,5 +195,5 @@ def test_a_name_that_is_made_during_the_restore_stays(small: Site, monkeypatch) 
 
 
 @pytest.mark.parametrize("to", ["/home/bob/", "old", "/a/../b"])
-def test_to_is_a_whole_path(small: Site, to: str) -> None:
+def test_to_is_a_whole_path(small: SnapshotCluster, to: str) -> None:
     assert "--to" in small.text("snapshot restore", "latest", "/f", "--to", to, code=2)

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from qunfs.host import mounts
-from tests.snapshots.site import Site
-from tests.snapshots.test_running import mounted
+from tests.snapshots.processes import mounted
 from tests.support.programs import needs
+from tests.support.snapshot_cluster import SnapshotCluster
 
 pytestmark = pytest.mark.full
 
@@ -39,7 +39,7 @@ def commits_and_rows(where: Path) -> tuple[int, int]:
 @pytest.mark.long(cases=["root"])
 @needs("git")
 @pytest.mark.parametrize(("options", "name"), [((), ""), (("-o", "writeback"), "app")], ids=["root", "writeback"])
-def test_git_and_sqlite_accept_both_trees(small: Site, tmp_path: Path, options: tuple, name: str) -> None:
+def test_git_and_sqlite_accept_both_trees(small: SnapshotCluster, tmp_path: Path, options: tuple, name: str) -> None:
     with mounted(small.cluster, tmp_path / "m", *options) as top:
         (app := top / name).mkdir(exist_ok=True)
         git(app, "init", "-q", "--template=")
@@ -56,7 +56,9 @@ def test_git_and_sqlite_accept_both_trees(small: Site, tmp_path: Path, options: 
         assert (kept / "last").read_text() == "not synced"
 
 
-def test_paths_lead_through_mounts_unless_they_are_ambiguous(small: Site, tmp_path: Path, monkeypatch) -> None:
+def test_paths_lead_through_mounts_unless_they_are_ambiguous(
+    small: SnapshotCluster, tmp_path: Path, monkeypatch
+) -> None:
     def meant(path: object, *more: object) -> list[str]:
         (paths,) = small.json("snapshot restore", "latest", path, "--dry-run", *more)["plan"].values()
         return paths

@@ -1,14 +1,10 @@
 """These tests use snapshots as users do: through processes, mounts and upkeep."""
 
-import contextlib
 import errno
-import hashlib
 import json
 import os
 import re
-import signal
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -21,61 +17,21 @@ from qunfs.cluster import Cluster
 from qunfs.cluster.times import parse_times
 from qunfs.daemons import upkeep_run
 from qunfs.upkeep import schedule
-from tests.fuse.conftest import refused
-from tests.fuse.disks import disk
-from tests.nfsd.caller import Caller, ok
-from tests.nfsd.on_tcp import Link
-from tests.nfsd.rfc1813 import GUARDED
-from tests.snapshots.site import LARGE, Site, remove_all
-from tests.support.clusters import ASYNC
-from tests.support.programs import QUNFS, done, eventually, qunfs, said, skip_without_fuse
-from tests.upkeep.house import User, total
-from tests.watching.prometheus import address_in, get
+from tests.snapshots.processes import in_the_foreground, mounted, seen, up
+from tests.support.loop_disks import disk
+from tests.support.nfs_caller import Caller, ok
+from tests.support.nfs_tcp import Link
+from tests.support.programs import done, eventually, qunfs, said
+from tests.support.prometheus import address_in, get
+from tests.support.rfc1813 import GUARDED
+from tests.support.snapshot_cluster import LARGE, SnapshotCluster, remove_all
+from tests.support.syscalls import refused
+from tests.support.upkeep_cluster import User, total
 
 pytestmark = pytest.mark.full
 
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as other users and mount small disks")
-
-
-@contextlib.contextmanager
-def up(made: Cluster, *more: object) -> Iterator[Site]:
-    done("up", made.directory, *ASYNC, *more)
-    try:
-        yield Site(made)
-    finally:
-        done("down", made.directory)
-
-
-@contextlib.contextmanager
-def mounted(made: Cluster, at: Path, *more: object) -> Iterator[Path]:
-    skip_without_fuse()
-    at.mkdir()
-    done("mount", made.directory, at, *more)
-    try:
-        yield at
-    finally:
-        done("umount", at)
-
-
-@contextlib.contextmanager
-def in_the_foreground(*words: object) -> Iterator[subprocess.Popen]:
-    with subprocess.Popen([*QUNFS, *map(str, words)], stdout=subprocess.PIPE, text=True) as process:
-        try:
-            yield process
-        finally:
-            process.send_signal(signal.SIGTERM)
-        assert process.wait(60) == 0
-
-
-def seen(top: Path) -> dict:
-    found = {}
-    for path in top.rglob("*"):
-        s = path.lstat()
-        what = os.readlink(path) if path.is_symlink() else path.is_file() and hashlib.sha256(path.read_bytes()).digest()
-        xattrs = {key: os.getxattr(path, key) for key in os.listxattr(path, follow_symlinks=False)}
-        found[path.relative_to(top)] = (what, s.st_ino, s.st_mode, s.st_uid, s.st_nlink, s.st_mtime_ns, xattrs)
-    return found
 
 
 async def by_nfs(server: subprocess.Popen, strange: bytes | None = None) -> bytes:
@@ -143,7 +99,7 @@ def test_local_files_are_reported_and_not_taken_from_the_clients_folder(tmp_path
             (live / "local").write_text("today's")
         done("contents", "enable", made.directory)
         done("client", "add", made.directory, "plain", "--squash", "root")
-        site = Site(cluster.load(made.directory))
+        site = SnapshotCluster(cluster.load(made.directory))
         assert site.json("snapshot take", code=4)["local_files"] == 1
         with mounted(made, tmp_path / "old", "-o", "snapshot=latest") as old, refused(errno.EREMOTE):
             (old / "local").read_text()

@@ -18,9 +18,9 @@ from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.rows import RowSorter
 from qunfs.snapshots.table import MalformedSnapshot, SnapshotReader, TableBuilder
 from qunfs.snapshots.tree_diff import SubtreeCopy
-from tests.dump.conftest import bench, grow, load, new_core, quiet, tree_of
-from tests.fsck.conftest import N
-from tests.nfs.conftest import ALICE, ROOT_USER
+from tests.support.damage import N
+from tests.support.dumps import bench, grow, load, new_core, quiet, tree_of
+from tests.support.metadata import ALICE, ROOT_USER
 
 __all__ = ["bench"]
 

@@ -14,10 +14,10 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.tree_diff import follow, parse_path
-from tests.resize.test_blocks import resized_by_command
-from tests.snapshots.site import Site, remove_all, running
-from tests.snapshots.test_exact import add_link, below, without_kept
-from tests.upkeep.house import User, said_here
+from tests.snapshots.trees import add_link, below, restore, without_kept
+from tests.support.resizing import resized_by_command
+from tests.support.snapshot_cluster import SnapshotCluster, remove_all, running
+from tests.support.upkeep_cluster import User, said_here
 
 pytestmark = pytest.mark.full
 
@@ -31,7 +31,7 @@ async def make_volume(user: User, path: str) -> int:
     return obj
 
 
-def plant_volume(site: Site) -> int:
+def plant_volume(site: SnapshotCluster) -> int:
     """Create the volume /t/v with the hard links a and d/b, take a snapshot, and return the volume's id."""
 
     async def fill(user: User) -> None:
@@ -50,11 +50,7 @@ async def volume_of(user: User, path: str) -> int:
     return (await user.service.getattr(SUPERUSER, obj)).obj_attributes.extension.volume
 
 
-def restore(site: Site, words: str, code: int = 0) -> dict:
-    return site.json("snapshot restore", "latest", *words.split(), code=code)
-
-
-async def check_confined(site: Site) -> None:
+async def check_confined(site: SnapshotCluster) -> None:
     site.reread()
     async with open_client(site.cluster, "ann", REGISTRY) as core:
         service = MetadataService(core, site.cluster.n, secrets.randbits)
@@ -63,7 +59,7 @@ async def check_confined(site: Site) -> None:
             await service.getattr(SUPERUSER, ROOT)
 
 
-def test_a_live_volume_keeps_its_id(small: Site) -> None:
+def test_a_live_volume_keeps_its_id(small: SnapshotCluster) -> None:
     top, before = plant_volume(small), small.live()
     assert restore(small, "/ --exact")["kept"] is None
     for words in ("/", "/t --overwrite", "/t/v", "/t/v/d --exact", "/t/v --exact", "/t --exact", "/ --exact"):
@@ -85,7 +81,7 @@ def test_a_live_volume_keeps_its_id(small: Site) -> None:
     small.text("fsck")
 
 
-def test_a_removed_volume_becomes_a_new_one(small: Site) -> None:
+def test_a_removed_volume_becomes_a_new_one(small: SnapshotCluster) -> None:
     top = plant_volume(small)
     for words in ("/t/v", "/t/v/d/b", "/ --exact"):
         small.do(remove_all)
@@ -96,7 +92,7 @@ def test_a_removed_volume_becomes_a_new_one(small: Site) -> None:
     assert "no longer a volume" in restore(small, "/t/v", code=4)["reasons"]["/t/v"]
 
 
-def test_copies_join_the_volume_of_their_destination_and_links_end_at_its_border(small: Site) -> None:
+def test_copies_join_the_volume_of_their_destination_and_links_end_at_its_border(small: SnapshotCluster) -> None:
     small.planted()
     small.do(add_link, b"f", b"f")
     plant_volume(small)
@@ -110,7 +106,7 @@ def test_copies_join_the_volume_of_their_destination_and_links_end_at_its_border
     small.text("fsck")
 
 
-def test_a_client_is_confined_after_a_load_and_a_resize(small: Site, tmp_path) -> None:
+def test_a_client_is_confined_after_a_load_and_a_resize(small: SnapshotCluster, tmp_path) -> None:
     plant_volume(small)
     small.text("dump", tmp_path / "live")
     small.text("dump", tmp_path / "old", "--snapshot", "latest")

@@ -1,4 +1,4 @@
-"""Random metadata operations, each with its equivalent in the reference model (tests.simulation.reference).
+"""Random metadata operations, each with its equivalent in the reference model (tests.support.reference_model).
 
 They work in a tree of one directory with two subdirectories, one of which may be removed.  Only a few names are used,
 so that clients conflict.
@@ -13,8 +13,8 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, NO_CHANGE, createmode3, nfsstat3, sattr3
 from qunfs.objects.ids import is_directory, is_file
 from qunfs.protocol.model.operation import Credentials
-from tests.simulation.linearizability import State
-from tests.simulation.reference import States
+from tests.support.linearizability import State
+from tests.support.reference_model import States
 
 HOW = ("replace", "noreplace", "exchange")
 READING = frozenset({"lookup", "readdir", "getattr", "readlink"})

@@ -23,10 +23,9 @@ from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
-from tests.simulation.clock import Clock
-from tests.simulation.objects import LEDGER, SIMULATED, pack
-from tests.simulation.watched import NOTHING
+from tests.support.ledgers import LEDGER, NOTHING, SIMULATED, pack
 from tests.support.records import view_of
+from tests.support.simulated_clock import Clock
 
 CREDENTIALS: Final = Credentials(0, 0)
 RIGHTS: Final = Rights(True, Squash.NONE, (0, 1 << 31), (0, 1 << 31))

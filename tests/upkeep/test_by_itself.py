@@ -26,13 +26,10 @@ from qunfs.upkeep.garbage_collection import collect
 from qunfs.upkeep.schedule import JobRecord
 from tests.support.clusters import ASYNC
 from tests.support.programs import QUNFS, done, eventually, qunfs
-from tests.upkeep.house import DATA, House, User, deleted
-from tests.watching.prometheus import address_in, get
+from tests.support.prometheus import address_in, get
+from tests.support.upkeep_cluster import DATA, DAY, UpkeepCluster, User, deleted, record_of
 
 pytestmark = pytest.mark.long
-
-
-DAY = 86400
 
 
 @pytest.fixture
@@ -41,18 +38,6 @@ def small(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
     done("up", made.directory, *ASYNC, "--metrics", 0)
     yield made
     done("down", made.directory)
-
-
-def record_of(
-    made: Cluster, job: str = "gc", put: JobRecord | None = None, client: str = "client-1"
-) -> JobRecord | None:
-    async def run() -> JobRecord | None:
-        async with open_registers(made, client=client) as registers:
-            if put is not None:
-                await job_records.write(registers, job, client, put)
-            return await job_records.read(registers, job)
-
-    return trio.run(run)
 
 
 def problems(made: Cluster) -> list[str]:
@@ -65,7 +50,7 @@ async def blocks_held(user: User) -> int:
 
 @pytest.mark.parametrize("small", ["gc_every=1s,gc_grace=4s,scrub_every=off"], indirect=True)
 def test_room_comes_back_after_up_and_silence_shows_when_upkeep_is_gone(small: Cluster) -> None:
-    house, pid = House(small), upkeep_pid(small)
+    house, pid = UpkeepCluster(small), upkeep_pid(small)
     house.do(User.store, DATA)
     began = time.time()
     eventually(lambda: (record := record_of(small)) is not None and record.has_run and record.since > began + 8)
@@ -90,7 +75,7 @@ def test_room_comes_back_after_up_and_silence_shows_when_upkeep_is_gone(small: C
 
 @pytest.mark.parametrize("small", ["gc_every=off,scrub_every=2s"], indirect=True)
 def test_a_lost_file_shows_in_the_check_and_the_metrics_until_it_is_removed(small: Cluster) -> None:
-    house = House(small)
+    house = UpkeepCluster(small)
     house.do(User.write, b"precious", DATA)
     house.do(User.empty_server, 0)
     (line,) = eventually(lambda: [one for one in problems(small) if one.startswith("scrub failed")])
@@ -121,7 +106,7 @@ def test_a_period_outlasts_a_restart_and_upkeep_does_not_outlast_its_cluster(sma
 
 @pytest.mark.full
 def test_of_two_machines_one_runs_and_the_other_takes_over_from_the_dead(
-    shared: House, monkeypatch: pytest.MonkeyPatch
+    shared: UpkeepCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hosts, won = iter(range(9)), []
     monkeypatch.setattr(job_records.socket, "gethostname", lambda: f"host{next(hosts)}")
@@ -146,7 +131,9 @@ def test_of_two_machines_one_runs_and_the_other_takes_over_from_the_dead(
 
 
 @pytest.mark.full
-def test_a_failure_is_told_to_all_and_a_run_by_hand_ends_it(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failure_is_told_to_all_and_a_run_by_hand_ends_it(
+    house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     house.do(User.create, b"first")
 
     async def fail(*_: object) -> None:
@@ -175,7 +162,7 @@ async def no_sense(*_: object) -> list[None]:
     ("name", "value"), [("SUPERUSER", Credentials(1000, 1000)), ("replies", no_sense)], ids=["refused", "senseless"]
 )
 def test_gc_does_not_run_when_the_root_cannot_be_read(
-    house: House, monkeypatch: pytest.MonkeyPatch, name: str, value: object
+    house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch, name: str, value: object
 ) -> None:
     house.do(User.create, b"first")
     runs = []
@@ -198,7 +185,7 @@ def test_gc_does_not_run_when_the_root_cannot_be_read(
 @pytest.mark.parametrize("reloads", [True, False])
 def test_gc_does_not_go_by_a_grace_that_the_replicas_do_not_have(small: Cluster, reloads: bool) -> None:
     """An older file would delete what a longer grace is to keep, and a newer one what replicas still take."""
-    house, path = House(small), small.directory / cluster.FILE_NAME
+    house, path = UpkeepCluster(small), small.directory / cluster.FILE_NAME
     house.do(User.store, DATA)
     house.do(deleted, DAY * 10**9)
     held = house.do(blocks_held)
@@ -217,7 +204,7 @@ async def deleted_in_dry_run(user: User) -> int:
 
 
 def test_a_client_that_may_not_act_for_root_cannot_put_a_job_off(
-    shared: House, monkeypatch: pytest.MonkeyPatch
+    shared: UpkeepCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(job_records, "is_keeper", lambda client: client.name != "client-4")
     fresh = JobRecord(int(time.time()), has_run=True)

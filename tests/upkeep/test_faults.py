@@ -27,8 +27,8 @@ from qunfs.protocol.model.quorum import threshold
 from qunfs.scan.object_lists import Census
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.server_group import PATIENCE_S, BlockServerGroup
-from tests.blocks.small_disk import run_on_a_small_disk
-from tests.upkeep.house import AT_ONCE, DATA, House, User, deleted, total
+from tests.support.small_disk import run_on_a_small_disk
+from tests.support.upkeep_cluster import AT_ONCE, DATA, UpkeepCluster, User, deleted, total
 
 pytestmark = pytest.mark.long
 
@@ -39,7 +39,7 @@ def cut_off(core: QuClient, servers: list[int]) -> None:
         core._connections.pop(server, None)
 
 
-def test_a_half_done_commit_does_not_outlive_its_blocks(house: House) -> None:
+def test_a_half_done_commit_does_not_outlive_its_blocks(house: UpkeepCluster) -> None:
     """The preferred quorum sees two of its three replicas, which is too few.  Another quorum would complete it."""
     house.do(User.write, b"file", b"old")
     obj = house.do(User.attributes, b"file").fileid
@@ -68,7 +68,9 @@ def test_a_half_done_commit_does_not_outlive_its_blocks(house: House) -> None:
 
 
 @pytest.mark.parametrize("lie", ["hides", "buries"])
-def test_a_lying_and_an_empty_replica_hide_no_file(house: House, monkeypatch: pytest.MonkeyPatch, lie: str) -> None:
+def test_a_lying_and_an_empty_replica_hide_no_file(
+    house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch, lie: str
+) -> None:
     ask = QuClient.ask
 
     async def lying(core: QuClient, server: int, *more: object) -> object:
@@ -92,14 +94,14 @@ def test_the_commands_name_a_client_that_has_littered() -> None:
             await user.survey.core.update(Call("counter.increment", ((obj, "junk"),), pack(None), SUPERUSER, obj))
 
     with temporary_replicas(0, "async", clients=1, contents="replicated") as system:
-        house = House(system.cluster)
+        house = UpkeepCluster(system.cluster)
         house.do(litter)
         for command in ("contents gc", "contents scrub", "fsck"):
             assert "client client-1 has abandoned records on at least 2 objects" in house.text(command)
             assert house.json(command)["litter"] == [{"client": 1, "name": "client-1", "objects": 2}]
 
 
-def test_a_node_that_comes_back_finds_its_blocks(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_node_that_comes_back_finds_its_blocks(house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     usage = BlockClient.usage
 
     async def leave_one_copy(user: User) -> None:
@@ -120,7 +122,7 @@ def test_a_node_that_comes_back_finds_its_blocks(house: House, monkeypatch: pyte
     assert house.do(User.read, b"file") == DATA
 
 
-def test_clocks_that_jump_do_not_end_the_grace(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clocks_that_jump_do_not_end_the_grace(house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     version, usage = house.do(User.store, DATA), BlockClient.usage
 
     async def two_days_ahead(blocks: BlockClient, server: int) -> object:
@@ -138,7 +140,7 @@ def test_nothing_goes_during_a_load() -> None:
         await user.survey.core.update(Call("load.begin", ((ROOT, DIRECTORY_TYPE),), pack(bytes(16)), SUPERUSER, ROOT))
 
     with temporary_replicas(0, "async", clients=1, contents="replicated") as system:
-        house = House(system.cluster)
+        house = UpkeepCluster(system.cluster)
         house.do(begin_a_load)
         assert "wait for qunfs load" in house.text("contents gc", *AT_ONCE, code=1)
 
@@ -176,7 +178,7 @@ def on_a_small_disk(disk: Path) -> None:
             return error.errno
 
     with temporary_replicas(0, "sync", clients=1, amend=with_blocks_there, contents="replicated") as system:
-        house = House(system.cluster)
+        house = UpkeepCluster(system.cluster)
         assert house.do(fill) == errno.ENOSPC
         with contextlib.suppress(OSError):
             (disk / "others").write_bytes(bytes(32 << 20))

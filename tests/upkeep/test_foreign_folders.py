@@ -8,12 +8,12 @@ import pytest
 
 from qunfs import cluster
 from qunfs.vfs.store_ownership import open_folder
-from tests.upkeep.house import House, User
+from tests.support.upkeep_cluster import UpkeepCluster, User
 
 pytestmark = pytest.mark.full
 
 
-def test_neither_push_nor_repair_touches_it(house: House, tmp_path: Path) -> None:
+def test_neither_push_nor_repair_touches_it(house: UpkeepCluster, tmp_path: Path) -> None:
     other, folder = cluster.create(tmp_path / "other", b=0, clients=1), tmp_path / "folder"
     gone = house.do(User.create, b"gone")
     house.do(User.clear)

@@ -9,7 +9,7 @@ from qunfs.nfs.calls import fattr3_of
 from qunfs.nfs.types import nfsstat3
 from qunfs.nfsd.structures import pack_fattr
 from qunfs.upkeep import mount_heartbeats
-from tests.upkeep.house import House
+from tests.support.upkeep_cluster import UpkeepCluster
 
 LINE = (
     b'{"in":"0000000000000001","name":"f","id":"20fdcc0885d7658f","type":"file","cookie":3,"links":1,"mode":"0644",'
@@ -47,7 +47,7 @@ def test_a_root_that_no_file_can_have(change: tuple[bytes, bytes]) -> None:
 
 
 @pytest.mark.usefixtures("patient_clients")
-def test_notices(shared: House, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_notices(shared: UpkeepCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     async def write() -> None:
         async with open_registers(shared.cluster) as registers:
             for name, text in NOTICES.items():

@@ -12,13 +12,13 @@ from qunfs.upkeep import local_garbage
 from qunfs.vfs.store_ownership import open_folder
 from tests.support.clusters import running
 from tests.support.programs import done, eventually
-from tests.upkeep.house import House, User
+from tests.support.upkeep_cluster import UpkeepCluster, User
 
 pytestmark = pytest.mark.full
 
 
 def test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file(
-    house: House, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    house: UpkeepCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     store, now = open_folder(house.cluster, tmp_path), local_garbage.time.time
 

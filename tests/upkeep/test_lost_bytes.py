@@ -13,8 +13,7 @@ from qunfs.objects.writer_notes import CUT_SHORT
 from qunfs.scan.walk import SUPERUSER, Walk
 from qunfs.upkeep import job_records
 from qunfs.upkeep.schedule import JobRecord
-from tests.upkeep.house import House, User
-from tests.upkeep.test_by_itself import DAY, record_of
+from tests.support.upkeep_cluster import DAY, UpkeepCluster, User, record_of
 
 pytestmark = pytest.mark.full
 
@@ -32,18 +31,18 @@ async def note(user: User, name: str, loss: int | None, pause_ms: int = 0) -> No
     assert (await user.service.note(SUPERUSER, obj, loss=loss and int(loss), pause_ms=pause_ms))[0] is nfsstat3.NFS3_OK
 
 
-def listed(house: House, command: str, *more: str) -> list[tuple[str, str]]:
+def listed(house: UpkeepCluster, command: str, *more: str) -> list[tuple[str, str]]:
     return [(one["path"], one["cause"]) for one in house.json(command, *more)["lost_bytes"]]
 
 
 @pytest.fixture(autouse=True)
-def nothing_remembered(house: House, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def nothing_remembered(house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setattr(scan_reports, "ANSWER_SECONDS_MAX", 60.0)
     yield
     scan_reports.remember(house.cluster, [])
 
 
-def test_fsck_lists_them_with_the_way_out_and_finds_no_fault(house: House) -> None:
+def test_fsck_lists_them_with_the_way_out_and_finds_no_fault(house: UpkeepCluster) -> None:
     for cause, loss in NOTES.items():
         house.do(note, cause, loss)
     house.do(note, "only a pause", None, 5)
@@ -55,7 +54,7 @@ def test_fsck_lists_them_with_the_way_out_and_finds_no_fault(house: House) -> No
 
 
 def test_status_lists_them_without_a_walk_until_their_notes_are_gone(
-    house: House, monkeypatch: pytest.MonkeyPatch
+    house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("emptied", "left", "removed"):
         house.do(note, name, CUT_SHORT)
@@ -71,7 +70,7 @@ def test_status_lists_them_without_a_walk_until_their_notes_are_gone(
     assert listed(house, "status") == [("/left", "killed-mount")]
 
 
-def test_upkeep_finds_them_and_walks_only_then(house: House, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_upkeep_finds_them_and_walks_only_then(house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     def collect() -> None:
         record_of(house.cluster, put=JobRecord(int(time.time()) - DAY - 1))
         assert not upkeep_run.look(house.cluster, "client-1", "gc").trouble
@@ -88,6 +87,6 @@ def test_upkeep_finds_them_and_walks_only_then(house: House, monkeypatch: pytest
 
 
 @pytest.mark.parametrize("text", ["", "{", "7", "[[1]]", '[["a", "b", 1]]', '[[-1, "b", 1]]', "[[99999999, 1, 1e999]]"])
-def test_a_list_that_makes_no_sense_counts_as_empty(house: House, text: str) -> None:
+def test_a_list_that_makes_no_sense_counts_as_empty(house: UpkeepCluster, text: str) -> None:
     (house.cluster.run_directory / "lost-bytes.json").write_text(text)
     assert scan_reports.remembered(house.cluster) == []

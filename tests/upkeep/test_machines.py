@@ -16,13 +16,13 @@ from qunfs.blocks.placing import preference
 from qunfs.cluster import Cluster, bundling
 from qunfs.host import processes
 from tests.support.programs import QUNFS, eventually
-from tests.upkeep.house import House, User, total
+from tests.support.upkeep_cluster import UpkeepCluster, User, total
 
 pytestmark = pytest.mark.long
 
 
 TEXT = b"for clients only, " * 40_000
-Machines = dict[str, House]
+Machines = dict[str, UpkeepCluster]
 
 
 def unpacked(where: Path, bundle: bytes) -> Cluster:
@@ -37,7 +37,9 @@ def machines() -> Iterator[Machines]:
     with temporary_directory() as top:
         made = cluster.create(top / "made", b=0, t=1, clients=2, contents="replicated")
         shares = {"servers": (range(made.n), []), "keeper": ([], ["client-1"]), "nfs": ([], ["client-2"])}
-        machines = {name: House(unpacked(top / name, bundling.bundle(made, *share))) for name, share in shares.items()}
+        machines = {
+            name: UpkeepCluster(unpacked(top / name, bundling.bundle(made, *share))) for name, share in shares.items()
+        }
         processes.start_and_wait(machines["servers"].cluster, range(made.n), ["--durability", "async"])
         require_running(machines["servers"].cluster, range(made.n))
         yield machines

@@ -9,7 +9,7 @@ from qunfs.daemons.client_process import keep_record
 from qunfs.driver.registers import open_registers
 from qunfs.host.mounts import MountRecord
 from qunfs.upkeep import mount_heartbeats, notices
-from tests.upkeep.house import House, User
+from tests.support.upkeep_cluster import UpkeepCluster, User
 
 pytestmark = pytest.mark.full
 
@@ -18,7 +18,7 @@ RECORD = MountRecord(1, "/m", "client-2", "", "", 5.0)
 
 
 def test_mounts_of_one_client_that_start_together_are_all_listed(
-    shared: House, monkeypatch: pytest.MonkeyPatch
+    shared: UpkeepCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     points = ["/a", "/b", "nfs://c"]
 
@@ -44,7 +44,7 @@ def test_mounts_of_one_client_that_start_together_are_all_listed(
     assert listed() == []
 
 
-def test_hostile_records_do_no_harm(shared: House) -> None:
+def test_hostile_records_do_no_harm(shared: UpkeepCluster) -> None:
     good = {**mount_heartbeats.fields_of(shared.cluster, RECORD), "host": "far"}
     slander = {"server": 1, "evidence": "x", "proof": True, "count": 1, "first": 1, "last": 2, "text": "[/b]\x1b[2J"}
     suspects = [slander, {**slander, "server": 99}, {**slander, "last": 1 << 62}, 7]

@@ -10,7 +10,7 @@ from qunfs.bench.system import temporary_replicas
 from qunfs.blocks import tree
 from qunfs.blocks.draft import ContentsVersion, FileDraft
 from qunfs.blocks.names import BLOCK_BYTES
-from tests.upkeep.house import House, User, said_here, total
+from tests.support.upkeep_cluster import UpkeepCluster, User, said_here, total
 
 pytestmark = pytest.mark.long
 
@@ -39,14 +39,14 @@ async def earliest_pieces(user: User, root: bytes) -> list[bytes]:
     return [over_tree.names[0], over_block.names[0]]
 
 
-def test_merged_pieces_go_and_the_others_stay(house: House) -> None:
+def test_merged_pieces_go_and_the_others_stay(house: UpkeepCluster) -> None:
     files, version = house.do(write_in_pieces)
     house.do(earliest_pieces, version.root)
     assert total(house.collect_at_once(), "deleted") >= 32 * 3
     assert {name: house.do(User.read, name) for name in files} == files
 
 
-def test_a_scrub_copies_pieces_and_names_the_file_that_has_lost_one(house: House) -> None:
+def test_a_scrub_copies_pieces_and_names_the_file_that_has_lost_one(house: UpkeepCluster) -> None:
     async def lose(user: User, name: bytes) -> None:
         for server in range(user.blocks.cluster.n):
             now_ns = (await user.blocks.usage(server)).now_ns
@@ -63,14 +63,14 @@ def test_a_scrub_copies_pieces_and_names_the_file_that_has_lost_one(house: House
     assert house.json("contents scrub", code=4)["lost"] == ["/deep"]
 
 
-def test_pieces_move_with_a_dump(house: House, tmp_path: Path) -> None:
+def test_pieces_move_with_a_dump(house: UpkeepCluster, tmp_path: Path) -> None:
     files, _ = house.do(write_in_pieces)
     house.text("dump", tmp_path / "dump")
     with temporary_replicas(0, "async") as system:
         where = system.cluster.directory
         said_here("contents", "enable", where, "--key", house.cluster.client_directory("client-1") / "contents.key")
         said_here("load", tmp_path / "dump", where)
-        new = House(cluster.load(where))
+        new = UpkeepCluster(cluster.load(where))
         new.json("contents scrub", "--quick", "--from", house.cluster.directory)
         assert {name: new.do(User.read, name) for name in files} == files
         assert "no faults" in new.text("fsck")

@@ -17,7 +17,7 @@ from qunfs.upkeep import pushing
 from qunfs.upkeep.garbage_collection import collect
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.vfs.content_store import ContentStore, mark, mark_cut, unmark
-from tests.upkeep.house import House, User
+from tests.support.upkeep_cluster import UpkeepCluster, User
 
 pytestmark = pytest.mark.long
 
@@ -45,7 +45,7 @@ def copies_in(folder: Path) -> list[bytes]:
     return [path.read_bytes() for path in folder.glob("data/*/*")]
 
 
-def test_files_move_as_a_mount_would_show_them(house: House, tmp_path: Path) -> None:
+def test_files_move_as_a_mount_would_show_them(house: UpkeepCluster, tmp_path: Path) -> None:
     async def before(user: User) -> None:
         await local(user, tmp_path, b"plain", DATA, len(DATA))
         await local(user, tmp_path, b"sparse", b"end", FAR + 3, at=FAR)
@@ -73,7 +73,7 @@ def test_files_move_as_a_mount_would_show_them(house: House, tmp_path: Path) -> 
 
 @pytest.mark.parametrize("step", [(pushing.FileDraft, "store"), (MetadataService, "push"), (ContentStore, "detach")])
 def test_a_push_that_is_broken_off_can_be_repeated(
-    house: House, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: tuple[type, str]
+    house: UpkeepCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: tuple[type, str]
 ) -> None:
     def die(*_: object, **__: object) -> None:
         raise LocalError("broken off")
@@ -87,7 +87,9 @@ def test_a_push_that_is_broken_off_can_be_repeated(
     assert (copies_in(tmp_path), house.do(User.read, b"file")) == ([], DATA)
 
 
-def test_a_long_push_outlasts_collections(house: House, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_push_outlasts_collections(
+    house: UpkeepCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     hold, anchored = pushing._AnchorFile.hold, []
 
     async def hold_and_collect(*arguments: object) -> None:
@@ -104,7 +106,7 @@ def test_a_long_push_outlasts_collections(house: House, tmp_path: Path, monkeypa
 
 
 def test_a_push_that_ends_during_a_survey_keeps_its_blocks(
-    house: House, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    house: UpkeepCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The file is read while it is still local, and the anchor when it is gone."""
     find = ReferenceScan.find_files
@@ -124,9 +126,9 @@ def test_a_push_that_ends_during_a_survey_keeps_its_blocks(
     assert house.do(User.read, b"file") == DATA
 
 
-def test_folders_that_are_not_ready_are_refused(shared: House, tmp_path: Path) -> None:
+def test_folders_that_are_not_ready_are_refused(shared: UpkeepCluster, tmp_path: Path) -> None:
     assert "is not a contents folder" in shared.text("contents push", "--contents", tmp_path, code=1)
     with closing(ContentStore(tmp_path)):
         assert "is in use" in shared.text("contents push", "--contents", tmp_path, code=1)
-    shutil.copy(Path(__file__).parents[1] / "fuse" / "journal-040ff6c-sealed", tmp_path / "journal")
+    shutil.copy(Path(__file__).parents[1] / "support" / "journal-040ff6c-sealed", tmp_path / "journal")
     assert "has not sent" in shared.text("contents push", "--contents", tmp_path, code=1)

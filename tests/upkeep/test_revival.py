@@ -18,14 +18,14 @@ from qunfs.scan.histories import histories_of, is_at_rest
 from qunfs.scan.lagging import settle
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep import reference_scan
-from tests.fsck.yard import Yard
+from tests.support.scan_harness import ScanHarness
 
 OLD, NEW = b"\0" + b"o" * 32, b"\0" + b"n" * 32
 EVERYBODY = range(6)
 FILE = (1 << 61) + 100
 
 
-async def written(yard: Yard) -> int:
+async def written(yard: ScanHarness) -> int:
     """A file that all replicas have, and whose readers ask the last replica last."""
     obj = 1
     while obj % 6:
@@ -36,12 +36,12 @@ async def written(yard: Yard) -> int:
     return obj
 
 
-def commit(yard: Yard, obj: int) -> Request:
+def commit(yard: ScanHarness, obj: int) -> Request:
     argument = pack((changes_of(sattr3(size=1)), None, None, 0, NEW, yard.wall_ns))
     return yard.method([yard.view(obj, range(5))], "attr.commit", "attr", argument)
 
 
-async def root_after(yard: Yard, obj: int, copy: Request) -> bytes:
+async def root_after(yard: ScanHarness, obj: int, copy: Request) -> bytes:
     """What the file has when a copy that was held back is sent, and completed with a view that favours it."""
     takers = yard.send(copy, EVERYBODY)
     shown = sorted(EVERYBODY, key=lambda server: server not in takers)[:5]
@@ -52,7 +52,7 @@ async def root_after(yard: Yard, obj: int, copy: Request) -> bytes:
 
 async def test_a_copy_that_was_held_back_under_a_barrier_revives_nothing() -> None:
     """One barrier allows a copy of either version.  That of the old one makes five lists agree."""
-    yard = Yard()
+    yard = ScanHarness()
     obj = await written(yard)
     yard.send(commit(yard, obj), [0, 1, 5])
     assert len(yard.send(yard.repair(Kind.BARRIER, yard.view(obj, range(5))), EVERYBODY)) == 6
@@ -63,7 +63,7 @@ async def test_a_copy_that_was_held_back_under_a_barrier_revives_nothing() -> No
 
 
 async def test_replicas_refuse_a_commit_whose_blocks_are_older_than_half_the_grace() -> None:
-    yard = Yard()
+    yard = ScanHarness()
     obj = await written(yard)
     for replica in yard.replicas.values():
         replica.limits = replace(replica.limits, commit_within_s=10.0)
@@ -78,7 +78,7 @@ async def test_replicas_refuse_a_commit_whose_blocks_are_older_than_half_the_gra
 
 
 async def test_a_barrier_that_all_hold_is_no_rest() -> None:
-    yard = Yard()
+    yard = ScanHarness()
     obj = await written(yard)
     yard.send(commit(yard, obj), [0, 1, 5])
     yard.send(yard.repair(Kind.BARRIER, yard.view(obj, range(5))), EVERYBODY)
@@ -89,7 +89,7 @@ async def test_a_barrier_that_all_hold_is_no_rest() -> None:
 
 async def test_renewals_of_one_version_are_not_one_record() -> None:
     """A replica that has missed barrier and renewal would still take a rival's copy, like the one that is not heard."""
-    yard = Yard()
+    yard = ScanHarness()
     obj = await written(yard)
     before = yard.stores[4].history(obj)
     yard.send(commit(yard, obj), [0, 1, 5])
@@ -106,7 +106,7 @@ async def test_a_new_file_that_one_list_alone_shows_is_decided(
 ) -> None:
     """Three replicas have it: one lists it, one lies, and one is not heard."""
     monkeypatch.setattr(object_lists, "_PAGE", 4)
-    yard, obj = Yard(), FILE
+    yard, obj = ScanHarness(), FILE
     yard.send(yard.on_unused([obj], kind="attr"), [0, 1, 2])
     if away == "down":
         yard.down = {2}
@@ -124,14 +124,14 @@ async def test_a_new_file_that_one_list_alone_shows_is_decided(
     assert is_at_rest(yard.quorums, yard.histories(obj))
 
 
-def creation(yard: Yard, obj: int) -> Request:
+def creation(yard: ScanHarness, obj: int) -> Request:
     """An update of a file and a directory, as a group with a commit is."""
     argument = pack((ROOT, b"file", obj, changes_of(sattr3(mode=0o644)), None))
     views = [yard.view(one, range(yard.quorums.q)) for one in (ROOT, obj)]
     return yard.method(views, "dir.create", ("dir", "attr"), argument)
 
 
-def skip(yard: Yard, obj: int, barred: list[int], server: int) -> None:
+def skip(yard: ScanHarness, obj: int, barred: list[int], server: int) -> None:
     """A repair of one object goes so far that one server drops what was half done, on all its objects."""
     assert yard.send(yard.repair(Kind.BARRIER, yard.view(obj, barred)), barred) == barred
     assert yard.send(yard.repair(Kind.COPY, yard.view(obj, barred)), [server]) == [server]
@@ -139,7 +139,7 @@ def skip(yard: Yard, obj: int, barred: list[int], server: int) -> None:
 
 async def test_an_update_that_the_repair_of_a_directory_hides_on_a_file_is_decided() -> None:
     """Replica 2 may have its vouchers already, and make it repairable with replica 1 and a liar."""
-    yard = Yard()
+    yard = ScanHarness()
     create = creation(yard, FILE)
     yard.send(create, [0, 1])
     skip(yard, ROOT, [0, 1, 3, 4, 5], 0)
@@ -150,7 +150,7 @@ async def test_an_update_that_the_repair_of_a_directory_hides_on_a_file_is_decid
 
 async def test_an_update_that_moves_during_one_look_is_decided(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two replicas take it after they have answered, and two drop it before.  Four and a liar are repairable."""
-    yard, looks = Yard(1, 3), []
+    yard, looks = ScanHarness(1, 3), []
     create, rest = creation(yard, FILE), list(range(6, 12))
     yard.send(create, range(4))
 
@@ -173,7 +173,7 @@ async def test_an_update_that_moves_during_one_look_is_decided(monkeypatch: pyte
 
 async def test_a_replica_lists_an_object_whose_only_record_it_has_dropped() -> None:
     """So a quorum that lists nothing of an id has never accepted anything there."""
-    yard = Yard()
+    yard = ScanHarness()
     yard.send(creation(yard, FILE), [0, 1])
     skip(yard, ROOT, [0, 1, 3, 4, 5], 0)
     yard.stores[0].checkpoint()
@@ -181,7 +181,7 @@ async def test_a_replica_lists_an_object_whose_only_record_it_has_dropped() -> N
 
 
 async def test_a_file_that_is_completed_after_the_lists_were_made_is_found(autojump_clock) -> None:
-    yard, obj, replies = Yard(), FILE, []
+    yard, obj, replies = ScanHarness(), FILE, []
     create = creation(yard, obj)
     assert yard.send(create, [0]) == [0]
 
@@ -196,7 +196,7 @@ async def test_a_file_that_is_completed_after_the_lists_were_made_is_found(autoj
 
 
 async def test_files_at_rest_are_not_updated() -> None:
-    yard = Yard()
+    yard = ScanHarness()
     obj = await yard.create(b"file")
     before = yard.histories(obj)
     await yard.survey(settle=True)

@@ -11,7 +11,7 @@ from qunfs.health.problems import verdict
 from qunfs.health.view import PublishedRecords
 from qunfs.protocol.model.errors import LocalError
 from qunfs.upkeep.schedule import JobRecord, jobs_on
-from tests.health import views
+from tests.support import health_views as views
 
 DAY = 86400
 

@@ -7,7 +7,7 @@ from qunfs import cluster
 from qunfs.bench.system import temporary_replicas
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.placing import preference
-from tests.upkeep.house import House, User, said_here, total
+from tests.support.upkeep_cluster import UpkeepCluster, User, said_here, total
 
 pytestmark = pytest.mark.long
 
@@ -15,13 +15,13 @@ pytestmark = pytest.mark.long
 DATA = os.urandom(3 * BLOCK_BYTES)
 
 
-def written(house: House) -> int:
+def written(house: UpkeepCluster) -> int:
     """A server that has a part of a new file."""
     return preference(house.do(User.write, b"file", DATA).root[1:], house.cluster.n)[0]
 
 
 @pytest.mark.full
-def test_an_emptied_server_is_filled(house: House) -> None:
+def test_an_emptied_server_is_filled(house: UpkeepCluster) -> None:
     server = written(house)
     house.json("contents scrub")
     house.do(User.empty_server, server)
@@ -31,7 +31,7 @@ def test_an_emptied_server_is_filled(house: House) -> None:
     assert "4 blocks, 0 with too few copies" in house.text("status")
 
 
-def test_fsck_counts_copies_and_names_lost_files(house: House) -> None:
+def test_fsck_counts_copies_and_names_lost_files(house: UpkeepCluster) -> None:
     def faults(*more: str) -> list[tuple[str, str, str]]:
         found = house.json("fsck", *more, code=4)["faults"]
         return [(fault["kind"], fault["path"], fault["fate"]) for fault in found]
@@ -53,7 +53,7 @@ def test_fsck_counts_copies_and_names_lost_files(house: House) -> None:
 
 
 @pytest.mark.parametrize("kind", ["wrong", "none"])
-def test_a_liar_is_named_and_others_step_in(house: House, kind: str) -> None:
+def test_a_liar_is_named_and_others_step_in(house: UpkeepCluster, kind: str) -> None:
     server = written(house)
     with house.liar(server, kind):
         house.collect_at_once()
@@ -64,7 +64,7 @@ def test_a_liar_is_named_and_others_step_in(house: House, kind: str) -> None:
     assert (server, "scrub (client-1)") in [(s["server"], s["told_by"]) for s in house.json("status")["suspects"]]
 
 
-def test_a_dump_and_its_blocks_move_to_a_cluster_of_another_size(house: House, tmp_path: Path) -> None:
+def test_a_dump_and_its_blocks_move_to_a_cluster_of_another_size(house: UpkeepCluster, tmp_path: Path) -> None:
     written(house)
     house.do(User.write, b"zeros", bytes(9))
     house.text("dump", tmp_path / "dump")
@@ -73,6 +73,6 @@ def test_a_dump_and_its_blocks_move_to_a_cluster_of_another_size(house: House, t
         where = system.cluster.directory
         assert "--key" in said_here("load", tmp_path / "dump", where)
         said_here("contents", "enable", where, "--key", house.cluster.client_directory("client-1") / "contents.key")
-        new = House(cluster.load(where))
+        new = UpkeepCluster(cluster.load(where))
         assert new.json("contents scrub", "--quick", "--from", house.cluster.directory)["mended"] == 4
         assert (new.do(User.read, b"file"), new.do(User.read, b"zeros")) == (DATA, bytes(9))

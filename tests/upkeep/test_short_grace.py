@@ -22,7 +22,7 @@ from qunfs.protocol.model.packing import pack
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.scrubbing import Scrub
 from tests.support.programs import eventually
-from tests.upkeep.house import DATA, House, User, deleted
+from tests.support.upkeep_cluster import DATA, UpkeepCluster, User, deleted
 
 pytestmark = pytest.mark.full
 
@@ -31,14 +31,14 @@ GRACE_S = 2
 
 
 @pytest.fixture(scope="module")
-def hasty() -> Iterator[House]:
+def hasty() -> Iterator[UpkeepCluster]:
     def amend(made: Cluster) -> Cluster:
         made = replace(made, times=Times(gc_grace_s=GRACE_S), history=())
         (made.directory / FILE_NAME).write_text(text_of(made))
         return made
 
     with temporary_replicas(1, "async", contents="replicated", amend=amend) as system:
-        yield House(system.cluster)
+        yield UpkeepCluster(system.cluster)
 
 
 async def commit(user: User, name: bytes, version, stored: int) -> nfsstat3:
@@ -53,7 +53,7 @@ async def write(user: User, name: bytes, data: bytes) -> bool:
     return False
 
 
-def test_a_commit_that_comes_after_its_blocks_were_collected_fails(hasty: House) -> None:
+def test_a_commit_that_comes_after_its_blocks_were_collected_fails(hasty: UpkeepCluster) -> None:
     eventually(lambda: hasty.do(write, b"slow", b"old"))
     stored, version = time.time_ns(), hasty.do(User.store, DATA)
     eventually(lambda: hasty.do(deleted, GRACE_S * 10**9))
@@ -67,13 +67,13 @@ def test_a_commit_that_comes_after_its_blocks_were_collected_fails(hasty: House)
     assert hasty.do(User.read, b"slow") == b"old"
 
 
-def test_gc_by_hand_goes_by_the_clusters_grace(hasty: House) -> None:
+def test_gc_by_hand_goes_by_the_clusters_grace(hasty: UpkeepCluster) -> None:
     assert hasty.json("contents gc", "--dry-run")["grace_s"] == GRACE_S
     assert hasty.json("contents gc", "--dry-run", "--grace", "24h")["grace_s"] == 86400
 
 
 @pytest.mark.long
-def test_two_collectors_and_a_scrub_at_once_take_nothing_from_a_writer(hasty: House) -> None:
+def test_two_collectors_and_a_scrub_at_once_take_nothing_from_a_writer(hasty: UpkeepCluster) -> None:
     """Contents come round again, so that blocks are stored anew while they are marked or being deleted."""
     over, counts = threading.Event(), []
     contents = [os.urandom(5000) for _ in range(6)]

@@ -17,8 +17,7 @@ from qunfs.upkeep import job_records
 from qunfs.upkeep.garbage_collection import collect
 from qunfs.upkeep.schedule import JobRecord
 from qunfs.upkeep.shortage import Shortage, shortage_of
-from tests.upkeep.house import User
-from tests.upkeep.test_by_itself import record_of
+from tests.support.upkeep_cluster import User, record_of
 
 pytestmark = pytest.mark.full
 

@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from tests.contents.conftest import blocks, mount
+from tests.support.file_layers import blocks, mount
 
 __all__ = ["blocks", "mount"]
 

@@ -15,11 +15,11 @@ from qunfs.vfs import background_free
 from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.namespace import KernelNameHooks, Namespace
 from qunfs.vfs.range_operations import RangeOperations
-from tests.contents.conftest import ALICE, SUPERUSER, Mount
-from tests.fuse.conftest import refused
-from tests.fuse.disks import disk
-from tests.fuse.namespace import new_core
+from tests.support.file_layers import ALICE, SUPERUSER, SimulatedMount
+from tests.support.loop_disks import disk
 from tests.support.programs import skip_without_fuse
+from tests.support.served_namespace import new_core
+from tests.support.syscalls import refused
 
 MIB = 1 << 20
 BIG = b"b" * (3 * MIB)
@@ -42,7 +42,7 @@ def small(tmp_path):
 @pytest.fixture
 def m(small):
     with closing(ContentStore(small / "contents")) as store, store.freeing.running():
-        yield Mount(new_core(), store, None, has_kernel=False)
+        yield SimulatedMount(new_core(), store, None, has_kernel=False)
 
 
 @contextmanager

@@ -10,7 +10,7 @@ import pytest
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs import content_store as contents
 from qunfs.vfs.content_store import ContentStore, is_marked, mark, unmark, write_all
-from tests.fuse.conftest import refused
+from tests.support.syscalls import refused
 
 OLD, NEW = 0x10AB, 0x20CD
 

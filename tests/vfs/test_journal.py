@@ -10,7 +10,7 @@ import pytest
 
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.journal import NAME, JournalFile
-from tests.fuse.samples import SEALED
+from tests.support.journal_samples import SEALED
 
 KILLED = Path(__file__).with_name("journal-040ff6c-killed").read_bytes()
 WITH_BLOCKS = Path(__file__).with_name("journal-2b3e958-sealed").read_bytes()

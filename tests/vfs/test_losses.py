@@ -12,9 +12,9 @@ from qunfs.nfs.types import RENAME_EXCHANGE, SETATTR3res, createmode3, nfsstat3,
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp, OperationRefused
 from qunfs.vfs.errors import StatusError
-from tests.contents.conftest import ALICE, BOB, SUPERUSER
-from tests.fuse.conftest import refused
-from tests.vfs.test_both_kinds import at_replicas, written
+from tests.support.file_layers import ALICE, BOB, SUPERUSER
+from tests.support.syscalls import refused
+from tests.vfs.steps import at_replicas, written
 
 
 async def give_up():

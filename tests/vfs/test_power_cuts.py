@@ -1,4 +1,4 @@
-"""Local contents after a power cut, which is played here.  tests/fuse/test_power_cuts.py has a real disk."""
+"""Local contents after a power cut, which is played here.  tests/fuse_client/test_power_cuts.py has a real disk."""
 
 import errno
 import json
@@ -19,14 +19,14 @@ from qunfs.vfs import power_cuts
 from qunfs.vfs.content_store import ContentStore, is_cut, mark_cut
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.power_cuts import NAME, PowerCuts
-from tests.contents.conftest import ALICE, SUPERUSER, Mount
-from tests.fuse.conftest import refused
-from tests.fuse.namespace import new_core
+from tests.support.file_layers import ALICE, SUPERUSER, SimulatedMount
+from tests.support.served_namespace import new_core
+from tests.support.syscalls import refused
 
 OLD = b"0123456789"
 
 
-class Machine:
+class RebootableHost:
     """Mounts that follow each other on one folder.  The replicas are elsewhere."""
 
     def __init__(self, folder, monkeypatch):
@@ -47,7 +47,7 @@ class Machine:
         self._number += 1
         self.store = ContentStore(self.folder)
         self.store.cuts.note(time.time_ns() - 20_000_000)
-        self.m = Mount(self._core.other_client(self._number), self.store, None, has_kernel=False)
+        self.m = SimulatedMount(self._core.other_client(self._number), self.store, None, has_kernel=False)
         self.m.files.now_ns = time.time_ns
         self.synced.clear()
 
@@ -96,7 +96,7 @@ class Machine:
 
 @pytest.fixture
 def machine(tmp_path, monkeypatch):
-    made = Machine(tmp_path / "contents", monkeypatch)
+    made = RebootableHost(tmp_path / "contents", monkeypatch)
     yield made
     made.end()
 

@@ -16,7 +16,7 @@ from qunfs.vfs import range_operations
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.power_cuts import PowerCutSpan, true_size
 from qunfs.vfs.range_operations import FallocateMode, RangeOperations
-from tests.contents.conftest import ALICE
+from tests.support.file_layers import ALICE
 
 PUNCH = FallocateMode.PUNCH_HOLE | FallocateMode.KEEP_SIZE
 DATA = random.Random(0).randbytes(3 * BLOCK_BYTES)

@@ -9,7 +9,7 @@ import pytest
 
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.nfs.types import sattr3
-from tests.contents.conftest import ALICE
+from tests.support.file_layers import ALICE
 
 MIB = 1 << 20
 

@@ -13,10 +13,10 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.vfs import write_errors
 from qunfs.vfs.write_errors import UnsavedFileList
-from tests.contents import machines
-from tests.contents.conftest import ALICE, SUPERUSER
-from tests.fuse.conftest import refused
+from tests.support import replicated_cluster as machines
+from tests.support.file_layers import ALICE, SUPERUSER
 from tests.support.programs import skip_without_fuse
+from tests.support.syscalls import refused
 
 
 async def writing(one):

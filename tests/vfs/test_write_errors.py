@@ -13,7 +13,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.open_file import Handle
 from qunfs.vfs.write_errors import take_refused
-from tests.contents.conftest import ALICE, SUPERUSER
+from tests.support.file_layers import ALICE, SUPERUSER
 
 APPEND = os.O_WRONLY | os.O_APPEND
 

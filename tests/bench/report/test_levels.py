@@ -20,41 +20,14 @@ from qunfs.bench.report.html_page import page
 from qunfs.bench.workloads.postmark import postmark_trace, transaction_latency
 from qunfs.cli.bench import report
 from qunfs.protocol.model.errors import LocalError
-from tests.bench.records import record
+from tests.bench.report.comparisons import both_views, comparison, measured, table_of
+from tests.support.bench_results import record
 
 RELEASED = Path(__file__).with_name("released_results")
-POSTMARK_PER_S = {
-    (0, "healthy"): 400, (1, "healthy"): 200, (1, "dead"): 190, (1, "lying"): 160,
-    (2, "healthy"): 150, (2, "dead"): 135, (2, "lying"): 80,
-}  # fmt: skip
-
-
-def measured(workload, b, fault, per_s, **more):
-    latency = {"p50": 1e6 / per_s, "p99": 3e6 / per_s, "max": 5e6 / per_s}
-    run = {"ops_per_s": per_s, "latency_us": latency, **({"lies": 10, "stall_ms": 70 * b} if fault == "lying" else {})}
-    what = {"operation": "transaction", "variant": "fuse", "files": 50} if workload == "postmark" else {}
-    return record(workload, b, **{"fault": fault, "durability": "sync", "runs": [run], **run, **what, **more})
-
-
-def comparison(**more):
-    return [
-        one
-        for (b, fault), per_s in POSTMARK_PER_S.items()
-        for one in (
-            measured("postmark", b, fault, per_s, **more),
-            measured("counter", b, fault, 5 * per_s, **more),
-            measured("counter", b, fault, 20 * per_s, clients=16, **more),
-        )
-    ]
 
 
 def thrice(records):
     return [one | {"runs": one["runs"] * 3} for one in records]
-
-
-def table_of(records, **more):
-    (table,) = levels.tables([document("levels", records, **more)])
-    return table
 
 
 def test_each_level_has_its_shares_of_the_first_under_each_fault():
@@ -92,12 +65,6 @@ def test_the_second_sentence_does_not_repeat_the_first(bs, change, step):
     first, second, _ = conclusions.sentences(table_of(thrice(one for one in comparison() if one["b"] in bs)))
     assert change in first
     assert second.endswith(step)
-
-
-def both_views(capsys, *documents):
-    """Return what the terminal shows, and the page."""
-    report.print_levels(documents)
-    return " ".join(capsys.readouterr().out.split()), page(documents, [])
 
 
 @pytest.mark.parametrize("disturbed", [True, False])

@@ -17,8 +17,8 @@ from tests.mutants.patching import replace, wrap
 LISTS = "docs/internals/protocol.md, Lists of objects"
 REST = "docs/internals/protocol.md, Settled objects"
 BLAME = "docs/internals/protocol.md, attributing abandoned records"
-CENSUS = "tests/fsck/test_census.py::test_"
-LITTER = "tests/fsck/test_litter.py::test_"
+CENSUS = "tests/scan/test_object_lists.py::test_"
+LITTER = "tests/scan/test_abandoned_records.py::test_"
 REVIVAL = "tests/upkeep/test_revival.py::test_"
 
 

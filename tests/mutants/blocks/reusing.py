@@ -9,7 +9,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
 TAKING = "docs/internals/snapshots.md, taking one"
-TEST = "tests/snapshots/test_mirror.py::test_"
+TEST = "tests/snapshots/test_taking.py::test_"
 AFTER = f"{TEST}earlier_pins_are_not_relied_on_after"
 
 

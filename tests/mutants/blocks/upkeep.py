@@ -10,7 +10,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/blocks.md, why nothing in use is deleted"
-GC = "tests/upkeep/test_collecting.py"
+GC = "tests/upkeep/test_garbage_collection.py"
 FAULTS = "tests/upkeep/test_faults.py"
 PUSH = "tests/upkeep/test_pushing.py"
 
@@ -41,7 +41,7 @@ def gc_wants_a_quorum_of_lists() -> None:
     replace(Census._is_unused, lambda self, listings, _: len(listings) < self._quorums.q)
 
 
-@mutant("b+1 lists show a file", WHERE, "tests/fsck/test_census.py::test_what_two_replicas_do_not_list_is_there")
+@mutant("b+1 lists show a file", WHERE, "tests/scan/test_object_lists.py::test_what_two_replicas_do_not_list_is_there")
 def checks_want_a_quorum_of_lists() -> None:
     """A liar hides files from scrub, fsck and dump."""
     replace(Census._may_be_there, lambda self, listings: len(listings) >= self._quorums.q)

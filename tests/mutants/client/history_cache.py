@@ -8,7 +8,7 @@ from tests.mutants.patching import replace
 
 CACHE = "docs/internals/protocol.md, what a MAC binds"
 
-RULES = "tests/protocol/test_rules_client.py"
+RULES = "tests/protocol/client/test_state_machine.py"
 
 
 @mutant("a history with a bad MAC is forgotten", CACHE, f"{RULES}::test_a_history_with_a_bad_mac_is_forgotten")

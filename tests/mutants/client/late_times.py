@@ -11,7 +11,7 @@ from tests.mutants.patching import replace, returns
 
 LATE_TIMES = "docs/internals/protocol.md, late times"
 
-RULES = "tests/protocol/test_rules_client.py"
+RULES = "tests/protocol/client/test_state_machine.py"
 CLOCKS = "tests/protocol/test_rules_clocks.py"
 
 

@@ -7,9 +7,9 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
 WHERE = "docs/internals/protocol.md, rechecks"
-TESTS = "tests/delegation/test_rechecks.py::test_"
+TESTS = "tests/protocol/client/test_recheck.py::test_"
 
-LIED_TO = "tests/delegation/test_rechecks_lied_to.py::test_"
+LIED_TO = "tests/protocol/client/test_recheck_with_liars.py::test_"
 
 
 @mutant("the version is the kept one", WHERE, f"{TESTS}an_answer_is_kept_until_its_object_changes")

@@ -14,12 +14,12 @@ CHAINS = "docs/internals/protocol.md, chains of candidates"
 SMALLER_RULES = "docs/internals/protocol.md, smaller rules"
 REPAIR = "docs/internals/protocol.md, repair; paper 3.4"
 
-PLANS = "tests/protocol/test_rules_planning.py"
+PLANS = "tests/protocol/client/test_repair_plan.py"
 SIEGE = "tests/simulation/test_siege.py::test_a_siege"
 SCENARIOS = "tests/protocol/test_scenarios.py"
 SIBLINGS = f"{SCENARIOS}::test_what_is_proven_only_on_siblings_is_found_there"
-LONG = "tests/adversaries/test_alone.py::test_a_chain_of_rivals_of_any_length_costs_the_same"
-IN_THE_WAY = "tests/adversaries/test_alone.py::test_only_what_is_in_the_way_is_repaired"
+LONG = "tests/protocol/adversaries/test_alone.py::test_a_chain_of_rivals_of_any_length_costs_the_same"
+IN_THE_WAY = "tests/protocol/adversaries/test_alone.py::test_only_what_is_in_the_way_is_repaired"
 
 
 @mutant("greatest ObjCand first", REPAIR, PLANS)

@@ -9,7 +9,7 @@ from tests.mutants.patching import replace
 
 LIVES = "docs/internals/protocol.md, incarnations"
 
-RULES = "tests/protocol/test_rules_lives.py"
+RULES = "tests/protocol/replica/test_startup.py"
 
 
 @mutant(

@@ -11,7 +11,7 @@ AHEAD = "docs/internals/protocol.md, a server that is ahead"
 ACCEPTED = "docs/internals/protocol.md, acceptances must show; paper Figure 3, c_increment"
 ANSWERED = "docs/internals/protocol.md, failing without effect"
 
-RULES = "tests/protocol/test_rules_client.py"
+RULES = "tests/protocol/client/test_state_machine.py"
 SCENARIOS = "tests/protocol/test_scenarios.py"
 
 

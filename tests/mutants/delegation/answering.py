@@ -8,7 +8,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
 WHERE = "docs/internals/delegations.md, answering from copies"
-TESTS = "tests/delegation/test_answering.py"
+TESTS = "tests/delegation/test_object_copies.py"
 
 
 @mutant("1: the lease is valid", WHERE, f"{TESTS}::test_an_expired_lease_answers_nothing")

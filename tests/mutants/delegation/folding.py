@@ -9,7 +9,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/delegations.md, write-back"
-TESTS = "tests/delegation/test_folding.py"
+TESTS = "tests/delegation/test_update_merging.py"
 
 
 class _LikeAny(bytes):

@@ -13,7 +13,7 @@ from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
 WHERE = "docs/internals/delegations.md, write-back"
-TESTS = "tests/delegation/test_gathering.py"
+TESTS = "tests/delegation/test_write_back_queue.py"
 
 
 @mutant("1: by default only for open files", WHERE, f"{TESTS}::test_by_default_only_open_files_are_gathered")

@@ -11,7 +11,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/delegations.md, leases"
-TESTS = "tests/delegation/test_leases.py"
+TESTS = "tests/delegation/test_lease_lifecycle.py"
 
 
 @mutant("1: only its client returns a lease", WHERE, f"{TESTS}::test_only_its_client_returns_a_lease")

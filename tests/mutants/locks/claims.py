@@ -18,7 +18,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/locks.md, claims"
-RULES = "tests/locks/test_rules.py"
+RULES = "tests/locks/test_locker.py"
 HARD = "tests/locks/test_hard_cases.py"
 COSTS = "tests/locks/test_costs.py"
 REMOVED = "tests/locks/test_removed.py"
@@ -171,7 +171,7 @@ def claims_linger_for_ever() -> None:
     returns(ClaimKeeper._is_unused_for, False, inside=ClaimKeeper._lingers)
 
 
-SILENT = "tests/fsck/test_buried.py::test_only_a_claim_that_has_long_been_silent_is_taken_from_a_nameless_file"
+SILENT = "tests/fsck/test_removed_objects.py::test_only_a_claim_that_has_long_been_silent_is_taken_from_a_nameless_file"
 
 
 @mutant("8: dead claims are ended", WHERE, SILENT)
@@ -193,7 +193,9 @@ def compacting_ends_nameless_files() -> None:
 
 
 @mutant(
-    "8: also on directories", WHERE, "tests/fsck/test_buried.py::test_a_dead_claim_does_not_keep_a_removed_directory"
+    "8: also on directories",
+    WHERE,
+    "tests/fsck/test_removed_objects.py::test_a_dead_claim_does_not_keep_a_removed_directory",
 )
 def claims_keep_directories() -> None:
     """A client keeps removed directories from being buried."""
@@ -214,7 +216,9 @@ def every_collection_looks_for_claims() -> None:
     wrap(upkeep_run._collect, lambda real, *arguments: real(*arguments[:-1], JobRecord(0)))
 
 
-@mutant("6: a nameless file is removed", WHERE, "tests/fsck/test_buried.py::test_a_nameless_file_counts_as_removed")
+@mutant(
+    "6: a nameless file is removed", WHERE, "tests/fsck/test_removed_objects.py::test_a_nameless_file_counts_as_removed"
+)
 def nameless_files_are_not_removed() -> None:
     """A dead holder's claim keeps a file's local contents on the disk."""
     returns(unlinked_files.last_of, (b"", 0), inside=attributes.removed)
@@ -241,7 +245,7 @@ def queued_removals_count() -> None:
     replace(WriteBack.afterwards, lambda _self, _obj, action: action())
 
 
-MANY = "tests/locks/test_many_ranges.py"
+MANY = "tests/locks/test_ranges.py"
 
 
 @mutant(

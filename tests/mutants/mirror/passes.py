@@ -15,7 +15,7 @@ LARGE = "docs/internals/mirror.md, large objects"
 HOLDS = "docs/internals/mirror.md, holds"
 FILE = "docs/internals/mirror.md, the file"
 OLDER = "docs/internals/mirror.md, protocols 12 and 13"
-TESTS = "tests/simulation/test_mirror_rules.py::test_"
+TESTS = "tests/mirror/test_incremental_copy.py::test_"
 QUORUMS = type(threshold(1))
 
 

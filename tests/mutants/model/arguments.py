@@ -15,7 +15,7 @@ RETRY = "docs/internals/protocol.md, RETRY on stale arguments"
 @mutant(
     "an argument of another shape than declared is refused",
     "docs/internals/protocol.md, smaller rules",
-    "tests/objects/test_shapes.py::test_fields_of_other_types_are_refused",
+    "tests/objects/test_argument_types.py::test_fields_of_other_types_are_refused",
 )
 def shapes_unchecked() -> None:
     """A method takes whatever a client sends, as far as it gets."""
@@ -44,7 +44,7 @@ def removal_of_whatever_is_there() -> None:
 
 
 @mutant(
-    "RETRY when the names are bound to other ids", RETRY, "tests/nfs/test_interleaving.py", "tests/nfs/test_rename.py"
+    "RETRY when the names are bound to other ids", RETRY, "tests/nfs/test_interleaving.py", "tests/nfs/test_renaming.py"
 )
 def rename_of_whatever_is_there() -> None:
     """RENAME moves or replaces what the caller did not mean."""
@@ -57,7 +57,7 @@ def rename_of_whatever_is_there() -> None:
     wrap(rn._find, find)
 
 
-@mutant("RETRY when a directory has moved", RETRY, "tests/nfs/test_interleaving.py", "tests/nfs/test_rename.py")
+@mutant("RETRY when a directory has moved", RETRY, "tests/nfs/test_interleaving.py", "tests/nfs/test_renaming.py")
 def topology_not_compared() -> None:
     """An ancestor walk of the past decides."""
     wrap(topology.bump, lambda real, call, generation: real(call, topology._generation(call.views[TOPOLOGY])))

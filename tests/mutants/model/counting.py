@@ -14,7 +14,7 @@ from tests.mutants.patching import replace
 
 GROUPS = "paper 3.3, recursive thresholds"
 
-RULES = "tests/protocol/test_rules_groups.py"
+RULES = "tests/protocol/model/test_recursive_quorum.py"
 
 
 def _by_number(predicate: str, inside) -> None:

@@ -8,7 +8,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/sharing.md, ACLs"
-TESTS = "tests/objects/test_acls.py"
+TESTS = "tests/objects/test_acl.py"
 
 
 def _altered(original: state.Attributes, **changes: object) -> state.Attributes:

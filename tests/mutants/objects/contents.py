@@ -9,8 +9,8 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/file-layer.md, replicated contents"
-TESTS = "tests/contents/test_rules.py"
-PIECES = "tests/contents/test_pieces.py"
+TESTS = "tests/vfs/test_replicated_backend.py"
+PIECES = "tests/blocks/test_deltas.py"
 MODEL = "test_two_writers_and_a_collector_leave_an_array_of_bytes"
 
 
@@ -39,7 +39,7 @@ def late_roots_are_taken() -> None:
 @mutant(
     "commits are not gathered without their blocks",
     WHERE,
-    "tests/delegation/test_gathering.py::test_a_root_is_never_gathered_without_its_blocks",
+    "tests/delegation/test_write_back_queue.py::test_a_root_is_never_gathered_without_its_blocks",
 )
 def roots_are_gathered() -> None:
     """A close returns before anybody else can read the file."""
@@ -62,7 +62,7 @@ def writers_never_pause() -> None:
     replace(root_hashes.after_winning, go_on)
 
 
-@mutant("a tree ends with its file", WHERE, "tests/contents/test_drafts.py::test_a_draft_is_like_an_array_of_bytes")
+@mutant("a tree ends with its file", WHERE, "tests/blocks/test_draft.py::test_a_draft_is_like_an_array_of_bytes")
 def truncated_bytes_stay() -> None:
     """They come back when the file grows."""
     replace(tree.truncated, _unchanged)

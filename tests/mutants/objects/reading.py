@@ -7,7 +7,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
 WHERE = "docs/internals/file-layer.md, reading"
-TESTS = "tests/fuse/test_reading.py"
+TESTS = "tests/fuse_client/test_reading.py"
 
 
 @mutant("GETATTR gives the root only to readers", WHERE, f"{TESTS}::test_only_readers_get_a_root_with_the_attributes")

@@ -11,7 +11,7 @@ from tests.mutants.patching import replace, returns
 
 WHERE = "docs/internals/nfs-server.md, repeated calls"
 TESTS = "tests/nfsd/test_receipts.py"
-REPEATS = "tests/nfsd/test_repeats.py"
+REPEATS = "tests/nfsd/test_reply_cache.py"
 HONOURED = f"{TESTS}::test_they_are_honoured_for_five_minutes"
 
 
@@ -93,7 +93,11 @@ def receipts_go_by_one_clock() -> None:
     replace(receipts._is_spent, receipts._is_old)
 
 
-@mutant("old receipts go with any update", WHERE, "tests/delegation/test_forgetting.py::test_old_receipts_go_too")
+@mutant(
+    "old receipts go with any update",
+    WHERE,
+    "tests/protocol/replica/test_duplicate_requests.py::test_old_receipts_go_too",
+)
 def receipts_go_with_nfs_calls_only() -> None:
     """A directory that NFS clients have left keeps them for good."""
     returns(receipts.sweep, None)

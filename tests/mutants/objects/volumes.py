@@ -30,7 +30,7 @@ from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
 WHERE = "docs/internals/sharing.md, volumes"
-TESTS = "tests/adversaries/test_volumes.py"
+TESTS = "tests/protocol/adversaries/test_volumes.py"
 
 
 @mutant("no methods for admins", WHERE, f"{TESTS}::test_methods_for_admins_are_refused_even_inside")
@@ -243,7 +243,7 @@ def changed_attributes_lose_their_volume() -> None:
     replace(types._ExtendedAttributes._replace, lambda old, **new: types.fattr3(*old)._replace(**new))
 
 
-@mutant("only its own registers", WHERE, "tests/adversaries/test_confinement.py")
+@mutant("only its own registers", WHERE, "tests/protocol/adversaries/test_confinement.py")
 def confined_clients_write_all_registers() -> None:
     """A confined client overwrites the status records of upkeep."""
     returns(registers._confined_prefixes, {})

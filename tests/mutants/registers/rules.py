@@ -14,7 +14,7 @@ from tests.mutants.patching import replace, returns, wrap
 
 SIMULATED = "tests/registers/test_simulation.py::test_the_theorems_hold"
 ATTACKS = "tests/registers/test_adversaries.py"
-RULES = "tests/registers/test_rules.py"
+RULES = "tests/registers/test_server.py"
 
 
 @mutant("a value needs f+1 witnesses", "docs/internals/registers.md, sizes", f"{SIMULATED}[U-masking]")

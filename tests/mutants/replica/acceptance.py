@@ -11,8 +11,8 @@ HISTORIES = "docs/internals/protocol.md, histories of three records"
 SERVER = "paper Figure 3, 1000-1030"
 SKIP = "docs/internals/protocol.md, skip rule"
 
-SERVER_RULES = "tests/protocol/test_rules_server.py"
-RULES = "tests/protocol/test_rules_acceptance.py"
+SERVER_RULES = "tests/protocol/replica/test_admission.py"
+RULES = "tests/protocol/replica/test_acceptance.py"
 SIEGE = "tests/simulation/test_siege.py::test_a_siege"
 
 
@@ -91,7 +91,7 @@ def accepted_on_the_first_object_only() -> None:
 @mutant(
     "what was accepted on an object last takes the place of what was before",
     HISTORIES,
-    "tests/protocol/test_rules_server.py::test_copies_that_are_never_finished_fill_no_history",
+    "tests/protocol/replica/test_admission.py::test_copies_that_are_never_finished_fill_no_history",
 )
 def renewed_records_stay() -> None:
     """A copy stands beside what it renews, and beside all older copies."""

@@ -12,7 +12,7 @@ LISTS = "docs/internals/protocol.md, lists of objects"
 CHORES = "docs/internals/protocol.md, maintenance tasks"
 FLOODS = "docs/internals/protocol.md, smaller rules"
 
-RULES = "tests/protocol/test_rules_server.py"
+RULES = "tests/protocol/replica/test_admission.py"
 ROLL = "tests/protocol/test_object_list.py"
 HOSTILE = "tests/protocol/test_hostile_input.py"
 

@@ -19,8 +19,8 @@ from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
 DEAD = "docs/internals/protocol.md, dead objects"
-RULES = "tests/protocol/test_rules_burial.py"
-EDGES = "tests/adversaries/test_burial_edges.py"
+RULES = "tests/protocol/replica/test_reaping.py"
+EDGES = "tests/protocol/adversaries/test_burial_edges.py"
 
 
 @mutant("nothing builds on a final version", DEAD, f"{RULES}::test_nothing_builds_on_a_final_version")

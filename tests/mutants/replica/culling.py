@@ -11,7 +11,7 @@ from tests.mutants.replica._arguments import Altered, latest_call
 TIME_BOUND = "docs/internals/protocol.md, the bound on time"
 REQUEST = "docs/internals/protocol.md, views of exactly a quorum; paper Figure 3, 1000-1008"
 
-RULES = "tests/protocol/test_rules_server.py"
+RULES = "tests/protocol/replica/test_admission.py"
 SCENARIOS = "tests/protocol/test_scenarios.py"
 
 

@@ -21,8 +21,8 @@ from tests.mutants.replica._arguments import Altered
 
 ONCE = "docs/internals/protocol.md, exactly once"
 LIMIT = "docs/internals/protocol.md, the limit on abandoned records"
-OLD = "tests/delegation/test_forgetting.py"
-LITTER = "tests/delegation/test_litter_limit.py"
+OLD = "tests/protocol/replica/test_duplicate_requests.py"
+LITTER = "tests/protocol/replica/test_abandoned_record_limit.py"
 ALLOWANCE = f"{LITTER}::test_a_client_has_an_allowance_and_then_one_id_a_second"
 IN_DOUBT = f"{OLD}::test_a_chain_from_the_future_that_is_in_doubt_leaves_with_any_such_clock_too"
 

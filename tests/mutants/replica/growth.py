@@ -9,7 +9,7 @@ from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
 WHERE = "docs/internals/sharing.md, growth"
-TESTS = "tests/adversaries/test_growth_limit.py"
+TESTS = "tests/protocol/adversaries/test_growth_limit.py"
 
 
 @mutant("the daily allowance", WHERE, f"{TESTS}::test_the_allowance_follows_the_quota")

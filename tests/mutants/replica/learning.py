@@ -11,7 +11,7 @@ from tests.mutants.replica._arguments import Altered, latest_call
 
 LEARNING = "docs/internals/protocol.md, rebuilding"
 
-RULES = "tests/protocol/test_rules_lives.py"
+RULES = "tests/protocol/replica/test_startup.py"
 
 
 @mutant(
@@ -77,7 +77,7 @@ def records_are_learnt_by_halves() -> None:
 @mutant(
     "what is known of other objects is from before others were asked",
     LEARNING,
-    "tests/adversaries/test_rebuild_safety.py::test_what_lost_while_others_were_asked_is_not_learnt",
+    "tests/protocol/adversaries/test_rebuild_safety.py::test_what_lost_while_others_were_asked_is_not_learnt",
 )
 def what_came_later_proves_it() -> None:
     """What has just lost is taken for what an object went on from."""
@@ -91,7 +91,7 @@ def what_came_later_proves_it() -> None:
 @mutant(
     "what clients want has its turn",
     LEARNING,
-    "tests/adversaries/test_rebuild_progress.py::test_a_client_that_asks_all_the_time_keeps_no_server_from_learning",
+    "tests/protocol/adversaries/test_rebuild_progress.py::test_a_client_that_asks_all_the_time_keeps_no_server_from_learning",
 )
 def clients_come_first() -> None:
     """One client keeps a server from ever learning the rest."""
@@ -106,7 +106,7 @@ def clients_come_first() -> None:
 @mutant(
     "whoever fetches a version, it counts",
     LEARNING,
-    "tests/adversaries/test_rebuild_progress.py::test_what_a_client_has_fetched_counts_for_learning",
+    "tests/protocol/adversaries/test_rebuild_progress.py::test_what_a_client_has_fetched_counts_for_learning",
 )
 def only_own_fetches_count() -> None:
     """A server waits for ever for what it has."""
@@ -122,7 +122,7 @@ def only_own_fetches_count() -> None:
 @mutant(
     "an object has gone on when a later version is established",
     LEARNING,
-    "tests/adversaries/test_rebuild_safety.py::test_a_renewal_that_few_have_accepted_proves_nothing_of_other_objects",
+    "tests/protocol/adversaries/test_rebuild_safety.py::test_a_renewal_that_few_have_accepted_proves_nothing_of_other_objects",
 )
 def renewals_are_established() -> None:
     """What may still lose is taken for what other objects have gone on from."""
@@ -132,7 +132,7 @@ def renewals_are_established() -> None:
 @mutant(
     "slow servers are waited for when others do not suffice",
     LEARNING,
-    "tests/adversaries/test_rebuild_progress.py::"
+    "tests/protocol/adversaries/test_rebuild_progress.py::"
     "test_a_server_learns_from_slow_ones_where_a_liar_does_without_everything",
 )
 def nobody_is_waited_for() -> None:

@@ -18,10 +18,10 @@ STARTS_RULE = "docs/internals/protocol.md, starts"
 SUCCESSORS_RULE = "docs/internals/protocol.md, successors"
 LIVES = "docs/internals/protocol.md, incarnations"
 
-RULES = "tests/protocol/test_rules_lives.py"
-STARTS = "tests/adversaries/test_starts.py"
-PLANTED = "tests/adversaries/test_starts_that_were_planted.py"
-SUCCESSORS = "tests/adversaries/test_successors.py"
+RULES = "tests/protocol/replica/test_startup.py"
+STARTS = "tests/protocol/adversaries/test_starts.py"
+PLANTED = "tests/protocol/adversaries/test_starts_that_were_planted.py"
+SUCCESSORS = "tests/protocol/adversaries/test_successors.py"
 
 
 @mutant("who begins serves nobody yet", LIVES, f"{RULES}::test_nobody_is_served_before_a_quorum_has_said_what_it_knows")
@@ -85,7 +85,7 @@ def any_number_of_lives() -> None:
 @mutant(
     "there is always a later life",
     NUMBERING,
-    "tests/adversaries/test_incarnation_numbers.py::test_who_takes_a_liar_s_place_can_begin_a_life",
+    "tests/protocol/adversaries/test_incarnation_numbers.py::test_who_takes_a_liar_s_place_can_begin_a_life",
 )
 def the_last_life_may_begin() -> None:
     """A liar uses up all numbers for whoever takes its place."""
@@ -95,7 +95,7 @@ def the_last_life_may_begin() -> None:
 @mutant(
     "a server goes on to a later start while it runs",
     STARTS_RULE,
-    "tests/adversaries/test_old_disks.py::test_a_copy_that_was_made_while_the_server_ran_is_found_out",
+    "tests/protocol/adversaries/test_old_disks.py::test_a_copy_that_was_made_while_the_server_ran_is_found_out",
 )
 def copies_pass_until_the_next_start() -> None:
     """A server gets back a copy that was made while it ran, and nobody notices what it lacks."""
@@ -105,7 +105,7 @@ def copies_pass_until_the_next_start() -> None:
 @mutant(
     "a later start is told until a quorum has noted it",
     STARTS_RULE,
-    "tests/adversaries/test_old_disks.py::test_a_mark_that_nobody_has_heard_is_made_again",
+    "tests/protocol/adversaries/test_old_disks.py::test_a_mark_that_nobody_has_heard_is_made_again",
 )
 def later_starts_are_told_once() -> None:
     """A copy from before passes for all that a server knew, if nobody was there to hear."""
@@ -115,7 +115,7 @@ def later_starts_are_told_once() -> None:
 @mutant(
     "a server goes by the latest life that is noted of it",
     NUMBERING,
-    "tests/adversaries/test_abandoned_incarnations.py::test_a_server_is_not_outdated_by_a_life_that_it_has_left",
+    "tests/protocol/adversaries/test_abandoned_incarnations.py::test_a_server_is_not_outdated_by_a_life_that_it_has_left",
 )
 def lives_are_left_for_good() -> None:
     """A server takes its own data for an older copy."""
@@ -125,7 +125,7 @@ def lives_are_left_for_good() -> None:
 @mutant(
     "a server notes its own life when others do",
     LIVES,
-    "tests/adversaries/test_incarnations_at_clients.py::test_a_client_does_not_believe_a_server_about_itself",
+    "tests/protocol/adversaries/test_incarnations_at_clients.py::test_a_client_does_not_believe_a_server_about_itself",
 )
 def servers_are_ahead_of_others() -> None:
     """Clients wait for ever for what only a server that has gone down knows."""
@@ -135,7 +135,7 @@ def servers_are_ahead_of_others() -> None:
 @mutant(
     "the first start is durable at once",
     STARTS_RULE,
-    "tests/adversaries/test_old_disks.py::test_a_power_cut_does_not_make_a_server_new",
+    "tests/protocol/adversaries/test_old_disks.py::test_a_power_cut_does_not_make_a_server_new",
 )
 def first_starts_wait() -> None:
     """After a power cut a server that has lost its disk passes for a new one."""
@@ -145,7 +145,7 @@ def first_starts_wait() -> None:
 @mutant(
     "notes that wait are written soon",
     STARTS_RULE,
-    "tests/adversaries/test_old_disks.py::test_copies_are_found_out_after_a_power_cut",
+    "tests/protocol/adversaries/test_old_disks.py::test_copies_are_found_out_after_a_power_cut",
 )
 def notes_wait_for_ever() -> None:
     """After a power cut nobody knows that a copy is one."""
@@ -155,7 +155,7 @@ def notes_wait_for_ever() -> None:
 @mutant(
     "nothing is said in a life that no quorum knows of",
     NUMBERING,
-    "tests/adversaries/test_abandoned_incarnations.py::"
+    "tests/protocol/adversaries/test_abandoned_incarnations.py::"
     "test_a_disk_that_is_lost_in_a_life_that_was_given_up_before_is_missed",
 )
 def lives_are_taken_up_at_once() -> None:
@@ -171,7 +171,7 @@ def lives_are_taken_up_at_once() -> None:
 @mutant(
     "a repairable set that has heard is enough",
     LIVES,
-    "tests/adversaries/test_incarnation_agreement.py::test_a_liar_and_two_broken_links_do_not_stop_the_cluster",
+    "tests/protocol/adversaries/test_incarnation_agreement.py::test_a_liar_and_two_broken_links_do_not_stop_the_cluster",
 )
 def a_quorum_must_have_heard() -> None:
     """Two broken links keep most from taking note of what one goes by."""
@@ -186,7 +186,7 @@ def a_quorum_must_have_heard() -> None:
 @mutant(
     "the owner of a life does not count among those who have heard",
     LIVES,
-    "tests/adversaries/test_incarnation_agreement.py::"
+    "tests/protocol/adversaries/test_incarnation_agreement.py::"
     "test_what_one_server_has_noted_is_noted_by_all_when_others_forget_that_they_have_heard_it",
 )
 def owners_count_as_hearers() -> None:
@@ -257,7 +257,7 @@ def successors_are_new() -> None:
 @mutant(
     "a successor learns",
     SUCCESSORS_RULE,
-    "tests/store/test_open_store.py::test_data_from_before_a_replacement_is_not_used",
+    "tests/server/test_store.py::test_data_from_before_a_replacement_is_not_used",
 )
 def successors_keep_the_data() -> None:
     """Who replaces a liar on the same machine goes on with what that had stored."""
@@ -287,7 +287,7 @@ def successors_learn_in_a_new_cluster() -> None:
 @mutant(
     "a learner needs its life noted by all that it asks, not its start",
     SUCCESSORS_RULE,
-    "tests/adversaries/test_starts_that_cannot_be_noted.py::"
+    "tests/protocol/adversaries/test_starts_that_cannot_be_noted.py::"
     "test_a_successor_learns_although_one_server_got_the_new_keys_late",
 )
 def learners_wait_for_their_start() -> None:
@@ -300,7 +300,7 @@ def learners_wait_for_their_start() -> None:
     wrap(Beginning._judge_noted, only_who_noted)
 
 
-@mutant("late replies expose a copy too", STARTS_RULE, "tests/adversaries/test_starts_outnumbered.py")
+@mutant("late replies expose a copy too", STARTS_RULE, "tests/protocol/adversaries/test_starts_outnumbered.py")
 def only_the_first_replies_expose_a_copy() -> None:
     """A copy passes, and then those that know of far later starts note none of its own."""
     returns(Beginning._require_latest_start, None)

@@ -5,7 +5,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns
 
 PROTOCOLS = "docs/internals/protocol.md, protocols"
-RULES = "tests/rolling/test_rules.py"
+RULES = "tests/compat/rolling/test_rules.py"
 
 
 @mutant("an update of a later protocol is put off", PROTOCOLS, f"{RULES}::test_an_early_update_waits_and_runs_once")

@@ -14,11 +14,11 @@ RESTING = "docs/internals/protocol.md, idle objects"
 DAMAGE = "docs/internals/protocol.md, damaged objects"
 FORMATS = "docs/reference/formats.md, formats"
 
-RULES = "tests/protocol/test_rules_acceptance.py"
-VERSIONS = "tests/store/test_versions.py"
-FORGETTING = "tests/store/test_forgetting.py"
-DAMAGED = "tests/protocol/test_damaged.py"
-RELEASED = "tests/released/test_replicas.py"
+RULES = "tests/protocol/replica/test_acceptance.py"
+VERSIONS = "tests/protocol/store/test_versions.py"
+FORGETTING = "tests/protocol/store/test_version_pruning.py"
+DAMAGED = "tests/protocol/replica/test_guarded_store.py"
+RELEASED = "tests/compat/released/test_replicas.py"
 
 
 @mutant(

@@ -25,7 +25,7 @@ from tests.mutants.patching import replace, returns, wrap
 STEPS = "docs/internals/resize.md, the steps"
 COPYING = "docs/internals/resize.md, a pass"
 KEYS = "docs/internals/resize.md, how a resize works"
-TESTS = "tests/simulation/test_resize_rules.py::test_"
+TESTS = "tests/resize/test_objects.py::test_"
 LISTERS = f"{TESTS}an_object_is_read_if_more_servers_list_it_than_can_lie"
 CHANGES = f"{TESTS}what_changes_after_a_pass_is_listed"
 BURIED = f"{TESTS}what_is_buried_after_its_copy_is_dead_at_the_new_servers"
@@ -53,7 +53,7 @@ def rebuilding_servers_tell_news() -> None:
     wrap(Replica._news, tell)
 
 
-@mutant("the last passes hear only sealed servers", STEPS, "tests/simulation/test_resize_keys.py", quick=False)
+@mutant("the last passes hear only sealed servers", STEPS, "tests/resize/test_keys.py", quick=False)
 def the_last_passes_use_the_copy_key() -> None:
     """Clients go on at the old servers, and their updates are lost."""
 

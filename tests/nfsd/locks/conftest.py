@@ -24,9 +24,10 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.content_store import ContentStore
-from tests.nfs.conftest import ROOT_USER, house_on
-from tests.nfsd.locks.client import GRANTED, NLM, NSM, PATIENCE_S, PORTMAP, Client
+from tests.nfsd.locks.in_process import until
 from tests.support.local_qu import START_NS, LocalQu
+from tests.support.metadata import ROOT_USER, house_on
+from tests.support.nlm_client import GRANTED, NLM, NSM, PATIENCE_S, PORTMAP, Client
 
 EXPORTS = (
     "/ localhost(rw,no_root_squash,insecure)",
@@ -34,19 +35,6 @@ EXPORTS = (
     "/secure localhost(rw,no_root_squash)",
     "/far 192.0.2.1(rw,insecure)",
 )
-
-
-async def until(condition) -> None:
-    with trio.fail_after(PATIENCE_S):
-        while not condition():  # noqa: ASYNC110 - the server has no event for it
-            await trio.sleep(0.005)
-
-
-async def regains(manager, client, *span) -> bool:
-    """Reclaim a lock, and return whether it is held again.  The reply is GRANTED either way."""
-    before = manager.table.held()
-    assert await client.lock(*span, reclaim=True) == GRANTED
-    return manager.table.held() != before
 
 
 class Daemons:
@@ -79,7 +67,7 @@ class Daemons:
         return self.answer
 
 
-class Site:
+class LockServer:
     def __init__(self, folder: Path, portmap_port: int) -> None:
         self.folder, self._portmap_port = folder, portmap_port
         self.house = house_on(LocalQu(REGISTRY, genesis_rows(0, 0, 0o777, START_NS)))
@@ -133,7 +121,7 @@ async def site(tmp_path, monkeypatch):
     monkeypatch.setattr("qunfs.nfsd.locks.monitor.RECLAIM_S", 0.01)
     hers, his = _listeners_on_one_port()
     with hers, his:
-        made = Site(tmp_path, hers.getsockname()[1])
+        made = LockServer(tmp_path, hers.getsockname()[1])
         made.obj = await made.house.make(ROOT, b"file")
         async with _running(partial(made.anns.serve, hers), partial(made.bobs.serve, his)):
             yield made

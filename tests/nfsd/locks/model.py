@@ -21,10 +21,10 @@ from qunfs.nfsd.locks.monitor_list import FILE_NAME
 from qunfs.nfsd.record_marking import marked
 from qunfs.nfsd.xdr import opaque, uints
 from qunfs.objects.ids import ROOT
-from tests.nfs.conftest import ROOT_USER
-from tests.nfsd.caller import Caller
-from tests.nfsd.locks.client import COOKIE, GRACE, GRANTED, NLM, NSM, PORTMAP, Client
-from tests.nfsd.rfc1813 import FILE_SYNC
+from tests.support.metadata import ROOT_USER
+from tests.support.nfs_caller import Caller
+from tests.support.nlm_client import COOKIE, GRACE, GRANTED, NLM, NSM, PORTMAP, Client
+from tests.support.rfc1813 import FILE_SYNC
 
 FIXED, FLOATING = "192.0.2.1", "192.0.2.100"
 FILES = range(3)
@@ -78,7 +78,7 @@ class Belief:
     is_lost: bool = False
 
 
-class Mount:
+class KernelMount:
     """What a machine's kernel keeps for one server address.  It stands in for the server towards a Caller."""
 
     def __init__(self, machine, server):
@@ -169,7 +169,7 @@ class Program:
         return status == "OK"
 
 
-class Machine:
+class ClientHost:
     def __init__(self, world, address):
         self.world, self.address, self.state, self.port, self.reclaim_s = world, address, 3, 4000, 0.1
         self.programs = []
@@ -183,7 +183,7 @@ class Machine:
         self.runs, self.is_deaf, uids = set(runs), False, count(1000)
         for program in self.programs:
             program.belief = None
-        self.mounts = [Mount(self, server) for server in self.world.places]
+        self.mounts = [KernelMount(self, server) for server in self.world.places]
         self.programs = [Program(mount, svid, next(uids)) for mount in self.mounts for svid in (0, 1)]
 
     async def reboot(self, notify_from=None):
@@ -228,11 +228,11 @@ class Machine:
         return b""
 
 
-class World:
+class LockModel:
     def __init__(self, cluster, tasks):
         self.cluster, self.tasks, self.xids, self.epoch = cluster, tasks, count(1), 0
         self.places, self.servers = {FIXED: 2, FLOATING: 2}, {}
-        self.machines = [Machine(self, f"127.0.21.{number}") for number in (2, 3)]
+        self.machines = [ClientHost(self, f"127.0.21.{number}") for number in (2, 3)]
 
     async def begin(self):
         self.objects = [await self.cluster.house.make(ROOT, b"%d" % file, mode=0o666) for file in FILES]

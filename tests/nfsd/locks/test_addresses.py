@@ -14,7 +14,7 @@ from qunfs.nfsd.rpc import Dispatcher
 from qunfs.nfsd.server import listen
 from qunfs.nfsd.xdr import opaque, uints
 from qunfs.protocol.model.errors import LocalError
-from tests.nfsd.locks.client import BLOCKED, COOKIE, DENIED, GRANTED, NLM, PORTMAP, Client
+from tests.support.nlm_client import BLOCKED, COOKIE, DENIED, GRANTED, NLM, PORTMAP, Client
 
 ANY, SECOND = "0.0.0.0", "127.0.21.100"  # noqa: S104 - only loopback is admitted
 

@@ -9,7 +9,7 @@ import trio.testing
 
 from qunfs.nfsd.rpc import Peer
 from qunfs.nfsd.xdr import opaque, uints
-from tests.nfsd.locks.client import COOKIE, DENIED, GRANTED, NLM, NSM
+from tests.support.nlm_client import COOKIE, DENIED, GRANTED, NLM, NSM
 
 
 def stall(site, monkeypatch) -> trio.Event:

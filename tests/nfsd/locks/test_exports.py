@@ -11,7 +11,7 @@ from qunfs.nfsd.rpc import Dispatcher
 from qunfs.nfsd.server import listen
 from qunfs.nfsd.xdr import opaque, uints
 from tests.nfsd.in_process import OPEN, exports_of
-from tests.nfsd.locks.client import BLOCKED, COOKIE, GRANTED, NFS, NLM, PATIENCE_S, ROFS, STALE, Client
+from tests.support.nlm_client import BLOCKED, COOKIE, GRANTED, NFS, NLM, PATIENCE_S, ROFS, STALE, Client
 
 EIO = 5
 

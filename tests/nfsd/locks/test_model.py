@@ -8,9 +8,9 @@ import trio
 
 from qunfs.nfsd.access import ExportChecker
 from tests.nfsd.in_process import exports_of
-from tests.nfsd.locks.client import BLOCKED, DENIED, GRANTED
-from tests.nfsd.locks.model import FILES, FLOATING, World, soon
-from tests.nfsd.locks.test_cluster import cancelled_at_the_end, cluster
+from tests.nfsd.locks.model import FILES, FLOATING, LockModel, soon
+from tests.nfsd.locks.servers import cancelled_at_the_end, cluster
+from tests.support.nlm_client import BLOCKED, DENIED, GRANTED
 
 pytestmark = pytest.mark.full
 
@@ -27,14 +27,14 @@ async def world(cluster, autojump_clock, monkeypatch):
         monkeypatch.setattr(f"qunfs.locks.recall_mailbox.{name}", 0.5)
     for name in ("POLL_FIRST_S", "POLL_MAX_S"):
         monkeypatch.setattr(f"qunfs.locks.claim_keeper.{name}", 0.5)
-    monkeypatch.setattr("tests.nfsd.locks.test_cluster.GRACE_S", GRACE_S)
+    monkeypatch.setattr("tests.nfsd.locks.servers.GRACE_S", GRACE_S)
     monkeypatch.setattr(os, "fsync", lambda _: None)
     monkeypatch.setattr("secrets.randbelow", Random(0).randrange)
     monkeypatch.setattr("trio._core._run._ALLOW_DETERMINISTIC_SCHEDULING", True)
     monkeypatch.setattr("trio._core._run._r", Random(0))
     cluster.access = ExportChecker(exports_of("/ localhost(rw)"), bytes(32))
     async with cancelled_at_the_end() as tasks:
-        made = World(cluster, tasks)
+        made = LockModel(cluster, tasks)
         await made.begin()
         yield made
 
@@ -276,7 +276,7 @@ async def test_the_grace_period_waits_a_while_for_the_address(world, holder, aft
 async def test_the_shortest_grace_period_lasts_while_reclaims_come(world, holder, monkeypatch):
     second = holder.machine.programs[3]
     assert await second.lock(1)
-    monkeypatch.setattr("tests.nfsd.locks.test_cluster.GRACE_S", 1)
+    monkeypatch.setattr("tests.nfsd.locks.servers.GRACE_S", 1)
     holder.machine.reclaim_s, world.cluster.opens_at = 0.8, trio.current_time() + 5
     await world.restart()
     assert [await holder.write(), await second.write()] == [True, True]

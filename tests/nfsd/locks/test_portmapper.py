@@ -9,11 +9,11 @@ import pytest
 
 from qunfs.nfsd.record_marking import marked
 from qunfs.nfsd.xdr import uints
-from tests.nfsd.caller import DENIED
-from tests.nfsd.guest_image import UNPACKED, find
-from tests.nfsd.locks.client import GRANTED, NLM, NOLOCKS, NSM, PATIENCE_S, PORTMAP, Client
-from tests.nfsd.locks.machine import machine_apart
+from tests.support.guest_image import UNPACKED, find
 from tests.support.namespaces import with_own_mounts
+from tests.support.nfs_caller import DENIED
+from tests.support.nfs_host import machine_apart
+from tests.support.nlm_client import GRANTED, NLM, NOLOCKS, NSM, PATIENCE_S, PORTMAP, Client
 from tests.support.programs import eventually
 
 pytestmark = pytest.mark.long

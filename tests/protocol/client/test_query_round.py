@@ -15,9 +15,9 @@ from qunfs.protocol.model.messages import Query, QueryReply, QueryResult, Shown
 from qunfs.protocol.model.operation import Call, Code, Operation
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.model.quorum import threshold
-from tests.protocol.scripted import Scripted
-from tests.simulation.objects import LEDGER, SIMULATED, pack
+from tests.simulation.scripted import Scripted
 from tests.support.harness import CREDENTIALS
+from tests.support.ledgers import LEDGER, SIMULATED, pack
 from tests.support.records import history_of, method_at
 
 OBJ = 60

@@ -7,7 +7,7 @@ from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind
 from qunfs.protocol.model.messages import Shown
 from qunfs.protocol.model.quorum import threshold
-from tests.protocol.scripted import LIAR, A, B, Scripted
+from tests.simulation.scripted import LIAR, A, B, Scripted
 
 
 def test_who_was_left_out_is_tried_again_when_nothing_helps() -> None:

@@ -18,7 +18,7 @@ USER = Credentials(0, 0)
 OK, NOSPC = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_NOSPC
 
 
-class House:
+class ReplicatedService:
     """Six replicas and one client's service."""
 
     def __init__(self) -> None:
@@ -49,7 +49,7 @@ class House:
 
 @pytest.mark.parametrize("room", [Room.SHORT, Room.LOW])
 async def test_nothing_new_on_full_disks_and_removals_go_on(room: Room) -> None:
-    house = House()
+    house = ReplicatedService()
     assert await house.mkdir(b"old") is OK
     house.fill(*range(6), room=room)
     assert await house.mkdir(b"new") is NOSPC
@@ -63,7 +63,7 @@ async def test_nothing_new_on_full_disks_and_removals_go_on(room: Room) -> None:
 
 @pytest.mark.parametrize("room", [Room.SHORT, Room.LOW, Room.NONE])
 async def test_one_full_disk_or_one_liar_stops_nobody(room: Room) -> None:
-    house = House()
+    house = ReplicatedService()
     house.fill(3, room=room)
     for number in range(8):
         assert await house.mkdir(b"%d" % number) is OK
@@ -76,7 +76,7 @@ async def test_one_full_disk_or_one_liar_stops_nobody(room: Room) -> None:
 @pytest.mark.parametrize("full", range(2, 7))
 async def test_what_some_took_and_others_refused_is_settled(full: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """A client that hears of full disks too late is told the truth about what it had begun."""
-    house = House()
+    house = ReplicatedService()
     assert await house.mkdir(b"old") is OK
     house.fill(*range(full), room=Room.LOW, tell=False)
     back_off = ClientContext.backoff

@@ -51,7 +51,7 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.operation import Code, Credentials, Operation, parse_operation_untrusted
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
-from tests.protocol.scripted import altered
+from tests.simulation.scripted import altered
 from tests.support.records import history_of, timestamp
 
 N = 6

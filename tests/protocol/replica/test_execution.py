@@ -12,9 +12,9 @@ from qunfs.protocol.replica.duplicate_requests import CLIENT_BYTES_MAX, ENTRY_BY
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
 from qunfs.protocol.store.versions import VersionStore
-from tests.protocol.scripted import A, B, Scripted, altered
-from tests.simulation.objects import SIMULATED, pack, unpack
+from tests.simulation.scripted import A, B, Scripted, altered
 from tests.support.harness import CREDENTIALS
+from tests.support.ledgers import SIMULATED, pack, unpack
 from tests.support.records import timestamp
 
 CLIENT = 4

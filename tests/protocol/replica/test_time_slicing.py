@@ -15,7 +15,7 @@ from qunfs.protocol.model.messages import AskTurns, Status, Type, UpdateReply
 from qunfs.protocol.replica import time_slicing
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.replica.time_slicing import SLOT_S, Turns
-from tests.protocol.contention import ELSEWHERE, FOUGHT_FOR, RIVAL, Rival, Site, Worker
+from tests.protocol.contention import ELSEWHERE, FOUGHT_FOR, RIVAL, ContentionHarness, Rival, Worker
 from tests.support.records import barrier_at, history_of
 
 pytestmark = pytest.mark.full
@@ -110,7 +110,7 @@ def test_who_is_silent_keeps_nobody_waiting() -> None:
 
 def test_who_does_not_wait_for_its_turn_is_answered_no_more() -> None:
     """Until the next round; in its turn it is served."""
-    site = Site()
+    site = ContentionHarness()
     replica, wall_ns = site.replicas[0], int(START * 1e9)
     start = replica._common_clock.read(0.0, wall_ns)
     until = (start // ROUND_S + 1) * ROUND_S - start + 0.001
@@ -150,7 +150,7 @@ def test_who_says_that_it_takes_its_turn_has_it() -> None:
     """So that what it reads next is not changed by others."""
     start = round(START / ROUND_S) * ROUND_S
     first, second = _order(start, (1, 2))
-    replica, wall_ns = Site().replicas[0], int((start + 0.001) * 1e9)
+    replica, wall_ns = ContentionHarness().replicas[0], int((start + 0.001) * 1e9)
     replica.step(Origin(False, second, 1), AskTurns((A,), True).pack(0), 0.0, wall_ns)
     replica.step(Origin(False, first, 1), AskTurns((A,), False).pack(0), 0.0, wall_ns)
     assert replica._taking_turns.wait(second, (A,), start + 0.001) > 0
@@ -160,7 +160,7 @@ def test_who_says_that_it_takes_its_turn_has_it() -> None:
 @pytest.mark.parametrize("between", [8, 4])
 def test_who_loses_again_and_again_asks_for_turns(between: int) -> None:
     """Though it is let through now and then."""
-    context = Worker(Site(), 1).client._context
+    context = Worker(ContentionHarness(), 1).client._context
     for _ in range(8):
         for _ in range(between):
             lost(context, (A,))
@@ -169,7 +169,7 @@ def test_who_loses_again_and_again_asks_for_turns(between: int) -> None:
 
 
 def test_who_meets_others_now_and_then_asks_for_nothing() -> None:
-    context = Worker(Site(), 1).client._context
+    context = Worker(ContentionHarness(), 1).client._context
     for losses in (2, 3, 5, 0, 1, 7, 2, 1) * 10:
         for _ in range(losses):
             lost(context, (A,))
@@ -195,7 +195,7 @@ def test_a_client_has_a_few_objects_go_by_turns_and_not_for_long() -> None:
 
 def test_a_liar_does_not_say_how_long_to_wait() -> None:
     """One correct replica puts the client off for a moment, and a liar for as long as it can."""
-    phase = _InlineRepairRound(Worker(Site(), 1).client._context, Inline(BEGUN, 0), FOUGHT_FOR, True)
+    phase = _InlineRepairRound(Worker(ContentionHarness(), 1).client._context, Inline(BEGUN, 0), FOUGHT_FOR, True)
     for server, wait in enumerate((b"999999999", b"50000")):
         alike = MatchingReplies(b"", UpdateReply(Status.BUSY, answer=wait), 0)
         alike.servers = 1 << server
@@ -205,7 +205,7 @@ def test_a_liar_does_not_say_how_long_to_wait() -> None:
 
 def test_whoever_has_the_turn_refuses_nothing() -> None:
     """A client does without server 0, which has lied; that it is put off is no reason to do without another."""
-    context = Worker(Site(), 1).client._context
+    context = Worker(ContentionHarness(), 1).client._context
     context.trust.accuse(0, 5)
     context.trust.refused(0, 1)
     context.trust.reconsider()
@@ -227,7 +227,7 @@ APART = (0.0, 1.3, -0.4, 2.0, 2.5, -2.5)
 @pytest.mark.parametrize("strategy", ["barriers", "unfinished", "here_and_there", "methods", "losing", "everywhere"])
 def test_a_correct_client_has_its_share_beside_a_malevolent_one(strategy: str) -> None:
     """With clocks five seconds apart, a malevolent replica, and turns that have to be begun first."""
-    site = Site(APART, 0.01, liars=(0,))
+    site = ContentionHarness(APART, 0.01, liars=(0,))
     alone = Worker(site, 3, obj=7_000)
     worker, elsewhere = Worker(site, 1), Worker(site, 2, ELSEWHERE)
     Rival(site, 0, strategy)
@@ -237,7 +237,7 @@ def test_a_correct_client_has_its_share_beside_a_malevolent_one(strategy: str) -
 
 
 def test_correct_clients_are_all_served_and_lose_little() -> None:
-    site = Site(APART, 0.005)
+    site = ContentionHarness(APART, 0.005)
     alone = Worker(site, 9, ELSEWHERE)
     workers = [Worker(site, number) for number in range(1, 6)]
     site.run(6.0)
@@ -250,7 +250,7 @@ def test_correct_clients_are_all_served_and_lose_little() -> None:
 TAKE = AskTurns((FOUGHT_FOR,), False).pack(0)
 
 
-def _sent_by(site: Site, client: int) -> list[bytes]:
+def _sent_by(site: ContentionHarness, client: int) -> list[bytes]:
     """What a client goes on to send to one of the servers."""
     sent: list[bytes] = []
     deliver = site.carry
@@ -266,7 +266,7 @@ def _sent_by(site: Site, client: int) -> list[bytes]:
 
 def test_a_client_keeps_its_turn_on_all_objects_whenever_it_reads() -> None:
     """A step on one object alone would leave the others to whoever asks next."""
-    site = Site(round_trip=0.06, liars=(0,))
+    site = ContentionHarness(round_trip=0.06, liars=(0,))
     sent, worker = _sent_by(site, 1), Worker(site, 1)
     for rival in range(3):
         Rival(site, rival, "barriers")
@@ -286,7 +286,7 @@ def test_a_client_keeps_its_turn_on_all_objects_whenever_it_reads() -> None:
 
 def test_a_repair_reads_once() -> None:
     """What a server says when it accepts a barrier is all that a copy has to show."""
-    site = Site()
+    site = ContentionHarness()
     rival = Rival(site, 0, "barriers")
     rival._act = lambda: None
     rival._send(Kind.METHOD, rival._view(), (0, 1))
@@ -299,7 +299,7 @@ def test_a_repair_reads_once() -> None:
 
 
 def test_who_is_alone_is_never_put_off_and_replicas_exchange_nothing() -> None:
-    site = Site(APART, 0.005)
+    site = ContentionHarness(APART, 0.005)
     worker = Worker(site, 1)
     site.run(1.0)
     assert site.exchanged == 0
@@ -308,7 +308,7 @@ def test_who_is_alone_is_never_put_off_and_replicas_exchange_nothing() -> None:
 
 
 def test_replicas_exchange_nothing_once_nobody_contends() -> None:
-    site = Site(APART, 0.005)
+    site = ContentionHarness(APART, 0.005)
     Worker(site, 1, ELSEWHERE)
     for replica in site.replicas.values():
         replica._taking_turns.begin(2, (FOUGHT_FOR,), replica._common_clock.read(0.0, site.clock.wall_ns()))

@@ -8,7 +8,7 @@ from qunfs import native
 from qunfs.bench.workloads.counters import ablation, hypothetical
 from qunfs.bench.workloads.counters.counter import Load
 from qunfs.protocol.model.errors import LocalError
-from tests.bench.records import record
+from tests.support.bench_results import record
 
 
 def test_compiled_code_is_not_pretended_to_be_replaced(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,3 @@
+from tests.support.fake_replicas import made
+
+__all__ = ["made"]

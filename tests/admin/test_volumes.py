@@ -1,0 +1,308 @@
+"""Volumes as their users meet them: commands, mounts, exports and the limit on growth."""
+
+import errno
+import json
+import os
+import re
+import shutil
+import subprocess
+import time
+from contextlib import contextmanager
+from dataclasses import replace
+
+import pytest
+import trio
+
+from qunfs import cluster, connect
+from qunfs.base.exception_groups import main_error
+from qunfs.cluster import config_diff, config_updates
+from qunfs.driver.registers import open_registers
+from qunfs.health.codes import Code
+from qunfs.health.problems import problems
+from qunfs.host import processes
+from qunfs.protocol.model.errors import LocalError, OperationRefused
+from qunfs.upkeep import job_records, notices
+from qunfs.upkeep.schedule import JobRecord
+from tests.support.commands import here
+from tests.support.health_views import view_of
+from tests.support.nfs_caller import Caller, ok
+from tests.support.nfs_host import NfsHost, machine_apart
+from tests.support.nfs_tcp import Link
+from tests.support.nlm_client import DENIED, GRACE, GRANTED, Client
+from tests.support.programs import QUNFS, done, eventually, said, skip_without_fuse
+
+pytestmark = pytest.mark.full
+
+
+MIB = 1 << 20
+local_only = pytest.mark.parametrize("site", ["local"], indirect=True)
+
+
+class VolumeCluster(NfsHost):
+    """A cluster with one replica.  ``whole`` is a write-back mount of an unconfined client."""
+
+    def __init__(self, base, contents):
+        super().__init__(base, contents=contents)
+        self.base, self.c, self.whole = base, self.cluster.directory, base / "client-1"
+
+    def add(self, name, *options):
+        assert here("client", "add", self.c, name, "--volume", f"/teams/{name}", *options)[0] == 0
+        return self.whole / "teams" / name
+
+    def quota(self, name, size):
+        assert here("client", "quota", self.c, name, "--size", size)[0] == 0
+
+    @contextmanager
+    def mounted(self, name, *options):
+        (where := self.base / name).mkdir(exist_ok=True)
+        done("mount", self.c, where, "--client", name, *options)
+        try:
+            yield where
+        finally:
+            done("umount", where)
+
+    def logs(self, name):
+        return "".join(path.read_text() for path in self.c.glob(f"log/*-{name}.log"))
+
+
+@pytest.fixture(scope="module", params=["local", "replicated"])
+def site(request, tmp_path_factory):
+    skip_without_fuse()
+    if os.geteuid() != 0:
+        pytest.skip("new volumes belong to root")
+    site = VolumeCluster(tmp_path_factory.mktemp("volumes"), request.param)
+    done("up", site.c)
+    try:
+        with site.mounted("client-1", "-o", "writeback"):
+            yield site
+    finally:
+        done("down", site.c)
+
+
+def refusal(*words):
+    try:
+        code, *output = here(*words)
+    except (LocalError, ExceptionGroup) as error:
+        return str(main_error(error))
+    assert code != 0
+    return " ".join("".join(output).split())
+
+
+@local_only
+def test_a_refused_client_leaves_nothing_behind(site):
+    taken = site.add("taken", "--squash", "root", "--uids", "1000-1999", "--gids", "50-60")
+    assert (taken.stat().st_uid, taken.stat().st_gid) == (1000, 50)
+    (site.whole / "link").symlink_to("full")
+    (site.whole / "full").mkdir()
+    (site.whole / "full/file").touch()
+    for name, path, reason in [
+        ("new", "/full", "/full is not empty"),
+        ("new", "/full/file/x", "/full/file is not a directory"),
+        ("new", "/link/x", "/link is a symbolic link"),
+        ("new", "/teams/taken/x", "/teams/taken is a volume"),
+        ("new", "//.", "the root cannot"),
+        ("new", "/x/../y", "without '..'"),
+        ("new", "x", "from the root"),
+        ("new", "/x/" + "y" * 256, "255 bytes"),
+        ("taken", "/x", "already exists"),
+        ("a/b", "/x", "a/b"),
+    ]:
+        assert reason in refusal("client", "add", site.c, name, "--volume", path)
+    assert not list(site.whole.rglob("x"))
+    assert not (site.c / "clients/new").exists()
+
+
+@local_only
+def test_new_directories_belong_to_the_owner_of_the_root(site):
+    def give_root_to(uid, gid):
+        with site.mounted("client-2") as root:
+            os.chown(root, uid, gid)
+
+    give_root_to(1234, 56)
+    try:
+        assert here("client", "add", site.c, "own", "--volume", "/own/top")[0] == 0
+    finally:
+        give_root_to(0, 0)
+    for path in (site.whole / "own", site.whole / "own/top"):
+        assert (path.stat().st_uid, path.stat().st_gid) == (1234, 56)
+
+
+def test_commands_and_programs_start_at_the_volume(site):
+    top = site.add("ann")
+    number = top.stat().st_ino
+    assert f"ann is confined to volume {number}" in here("client", "list", site.c)[1]
+    assert json.loads(here("client", "list", site.c, "--json")[1])["clients"][-1]["volume"] == str(number)
+    assert "reads and writes work" in done("status", site.c, "--check", "--client", "ann")
+    assert here("status", site.c, "--client", "ann")[0] == 0
+    shown = here("inspect", site.c, "/", "--client", "ann")[1]
+    assert f"{number:016x}" in shown
+    assert "is ann" in shown
+    assert "confined" in refusal("fsck", site.c, "--client", "ann")
+
+    async def root():
+        async with connect(cluster.load(site.c), "ann") as client:
+            return client.root
+
+    assert trio.run(root) == number
+    top.rmdir()
+    (site.base / "gone").mkdir()
+    assert "volume of client ann was removed" in said("mount", site.c, site.base / "gone", "--client", "ann", code=1)
+    assert "volume of client ann was removed" in refusal("status", site.c, "--check", "--client", "ann")
+
+
+def test_a_mount_shows_only_the_volume(site):
+    top, outside = site.add("bob"), site.whole / "moved"
+    site.quota("bob", "64M")
+    outside.write_text("text")
+    with pytest.raises(OSError, match="cross-device"):
+        outside.rename(top / "moved")
+    subprocess.run(["mv", outside, top], check=True)
+    assert (top / "moved").read_text() == "text"
+    with site.mounted("bob") as own:
+        script = "mkdir -p a/b c; mv a/b c; head -c 4M /dev/urandom >c/f; sync c/f; flock c/f ls -laR"
+        subprocess.run(["sh", "-ec", script], cwd=own, check=True)
+        assert sorted(os.listdir(own)) == ["a", "c", "moved"]
+        if site.cluster.replicates_contents:
+            assert (own / "moved").read_text() == "text"
+            eventually(lambda: shutil.disk_usage(own), lambda df: df.total == 64 * MIB and df.used // MIB == 4)
+            assert shutil.disk_usage(site.whole).total > 64 * MIB
+    with site.mounted("bob", "-o", "subdir=/c,writeback") as own:
+        (own / "f").rename(own / "g")
+        assert sorted(os.listdir(own)) == ["b", "g"]
+    assert site.logs("bob")
+    assert not re.search("Traceback|ERROR|refuse|failed", site.logs("bob"))
+
+
+def test_an_export_shows_only_the_volume(site):
+    (site.add("eve") / "d").mkdir()
+    site.quota("eve", "64M")
+
+    async def browse(port):
+        with trio.socket.socket() as sock:
+            await sock.connect(("127.0.0.1", port))
+            link = Link(sock, Caller(None))
+            top = ok(await link.call("mnt", b"/")).handle
+            assert (await link.call("mnt", b"/teams")).status != "OK"
+            assert ok(await link.call("lookup", top, b"..")).handle == top
+            below = ok(await link.call("lookup", top, b"d")).handle
+            assert ok(await link.call("lookup", below, b"..")).handle == top
+            entries = ok(await link.call("readdirplus", top, 0, 0, 8192, 8192)).entries
+            assert [one.name for one in entries] == [b".", b"..", b"d"]
+            assert entries[0].fileid == entries[1].fileid
+            inside, outside = ((site.whole / path).stat().st_ino.to_bytes(8) for path in ("teams/eve/d", "teams"))
+            assert (await link.call("getattr", below.replace(inside, outside))).status != "OK"
+            return ok(await link.call("fsstat", top)).tbytes
+
+    export = "/ localhost(rw,no_root_squash,insecure)"
+    with site.nfs("--listen", "127.0.0.1:0", "--client", "eve", "--export", export) as server:
+        port = int(re.search(r"port=(\d+)", server.mount_command())[1])
+        eventually(lambda: (trio.run(browse, port) == 64 * MIB) == site.cluster.replicates_contents)
+        assert server.end() == 0
+
+
+def test_an_export_of_a_volume_grants_locks(tmp_path):
+    def lock(client):
+        return machine.ask(client.nlm, 22, client.locking()).uint()  # NM_LOCK, because this client runs no statd.
+
+    with machine_apart(tmp_path) as machine:
+        eventually(lambda: machine.qunfs("status", "--check").returncode == 0)
+        assert machine.run(*QUNFS, "client", "add", machine.cluster.directory, "ann", "--volume", "/a").returncode == 0
+        export = "/ 127.0.0.0/8(rw,no_root_squash,insecure)"
+        with machine.nfs("--client", "ann", "--portmapper", "serve", "--export", export) as server:
+            server.mount_command()
+            one = Client(2049, machine.ask(Client(2049).create, b"f"))
+            assert eventually(lambda: lock(one), lambda status: status != GRACE) == GRANTED
+            assert lock(replace(one, svid=2)) == DENIED
+
+
+def can_grow(directory, size=60_000):
+    path = directory / os.urandom(8).hex()
+    try:
+        os.mknod(path)
+        os.setxattr(path, "user.a", bytes(size))
+    except OSError as error:
+        if error.errno != errno.ENOSPC:
+            raise
+        return False
+    return True
+
+
+@local_only
+@pytest.mark.parametrize(("name", "options"), [("plain", ()), ("queued", ("-o", "writeback"))])
+def test_the_growth_limit_stops_one_client_until_it_removes_files_or_gets_more(site, name, options):
+    site.add(name)
+    site.quota(name, "1M")
+    with site.mounted(name, *options) as own:
+        assert not all(can_grow(own, 3500 if options else 60_000) for _ in range(2000))  # Only small updates queue.
+        assert can_grow(site.whole)
+        assert "daily allowance" in site.logs(name)
+        assert f"client {name} has used" in refusal("status", site.c, "--check")
+        processes.stop(cluster.load(site.c), [0])
+        done("up", site.c)
+        assert not all(can_grow(own) for _ in range(10))
+        for path in list(own.iterdir()):
+            path.unlink()
+        eventually(lambda: can_grow(own))
+        assert not all(can_grow(own) for _ in range(100))
+        site.quota(name, "1G")
+        eventually(lambda: can_grow(own))
+
+
+@local_only
+def test_a_confined_client_cannot_speak_for_upkeep(site, monkeypatch):
+    site.add("mal")
+
+    async def run():
+        async with open_registers(cluster.load(site.c), client="mal") as registers:
+            with pytest.raises(OperationRefused, match="volume"):
+                await registers.write("upkeep/gc", b"")
+            async with open_registers(cluster.load(site.c)) as accomplice:
+                monkeypatch.setattr(registers, "write", accomplice.write)
+                for name, is_believed in (("upkeep/gc", False), ("mounts/mal/0", True)):
+                    await notices.post(registers, name, "mal", {})
+                    assert bool(await notices.read(registers, name, {})) == is_believed
+        async with open_registers(cluster.load(site.c)) as registers:
+            await job_records.write(registers, "gc", "client-1", JobRecord(int(time.time()) - 100))
+            old, write = await registers.read("upkeep/gc"), registers.write
+            monkeypatch.setattr(job_records, "write", lambda *_: write("upkeep/gc", old))
+            assert (await job_records.claim(registers, "gc", "client-1", 0.1))[1]
+
+    trio.run(run)
+
+
+def test_volumes_in_the_cluster_file(tmp_path):
+    directory = cluster.create(tmp_path / "c", b=0, clients=1).directory
+    config_updates.add_client(directory, "ann", volume=1 << 62)
+    confined = config_updates.remove_client(directory, "client-1")
+    assert "keys of an unconfined client" in refusal("client", "add", directory, "bob", "--volume", "/bob")
+    freed = replace(confined, clients=(replace(confined.clients[0], volume=0),))
+    assert config_diff.changes(confined, freed) == ["lets client ann out of its volume, to reach all files"]
+    assert config_updates.add_client(directory, "admin").client().name == "admin"
+    path = directory / "cluster.toml"
+    path.write_text(re.sub(r"protocol = \d+", "protocol = 13", path.read_text()))
+    with pytest.raises(LocalError, match="ann has a volume, which needs protocol 14"):
+        cluster.load(directory)
+
+
+@pytest.mark.parametrize(
+    ("row", "used", "reporters", "is_named"),
+    [
+        ((1, 51, 100, 0), 0, 2, True),
+        ((1, 50, 100, 0), 0, 6, False),
+        ((1, 999, 100, 99 * MIB), 99 * MIB, 1, False),
+        ((1, 0, 100, 30 * MIB), 40 * MIB, 2, True),
+        ((1, 0, 100, 30 * MIB), 10 * MIB, 6, False),
+        ((1, 5, 0, 0), 0, 6, False),
+        ((1, "5", 1, 0), 0, 6, False),
+    ],
+)
+def test_status_names_a_growing_client_if_enough_replicas_do(made, row, used, reporters, is_named):
+    report = {"growth": [row], "bytes_used": used, "bytes_free": 100 * MIB}
+    found = problems(view_of(made, dict.fromkeys(range(reporters), report)))
+    assert any(one.code is Code.CLIENT_GROWING for one in found) == is_named
+
+
+@pytest.mark.parametrize(("level", "is_refused"), [(4 * MIB, False), (4 * MIB + 1, True)])
+def test_status_says_whether_the_allowance_is_used_up(made, level, is_refused):
+    found = problems(view_of(made, {server: {"growth": [(1, level, 4 * MIB, 0)]} for server in range(6)}))
+    assert any("so it gets ENOSPC" in str(one) for one in found) == is_refused

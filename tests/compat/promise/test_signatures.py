@@ -1,0 +1,43 @@
+"""Today's command lines and Python against the records of the releases."""
+
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from tests.compat.promise import commands, exceptions, keys, names, signatures
+from tests.compat.promise.records import RELEASES, WITH_INNER_NAMES, read
+
+TREE = Path(__file__).parents[3]
+each_release = pytest.mark.parametrize("release", RELEASES)
+
+
+def test_every_release_is_recorded() -> None:
+    assert {"4934f9b", "51d6617", "7074c879", "9489ef97"} <= set(RELEASES)
+
+
+@each_release
+def test_every_command_line_means_the_same(release: str) -> None:
+    recorded = read(release, "commands")
+    scripts = tomllib.loads((TREE / "pyproject.toml").read_text())["project"]["scripts"]
+    today = commands.described(scripts, commands.modules_in(recorded))
+    assert sorted(commands.breaks(recorded, today)) == exceptions.of(release, exceptions.COMMANDS)
+
+
+@pytest.mark.full
+@each_release
+def test_every_key_is_still_written(release: str) -> None:
+    assert sorted(keys.breaks(read(release, "keys"), TREE)) == exceptions.of(release, exceptions.KEYS)
+
+
+@pytest.mark.pure
+@each_release
+def test_every_call_of_what_is_shown_or_exported_binds_the_same(release: str) -> None:
+    recorded = read(release, "python")
+    today = names.described_again(recorded)
+    assert sorted(signatures.breaks(recorded, today)) == exceptions.of(release, exceptions.PYTHON)
+
+
+@pytest.mark.parametrize("release", WITH_INNER_NAMES)
+def test_every_inner_name_is_in_its_old_place(release: str) -> None:
+    assert list(names.missing(read(release, "names"))) == []

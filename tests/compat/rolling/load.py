@@ -1,0 +1,147 @@
+"""These programs work while a cluster is upgraded.  Each checks its results, and notes its longest wait."""
+
+import fcntl
+import itertools
+import os
+import re
+import socket
+import subprocess
+import threading
+import time
+from random import Random
+
+from tests.compat.released.looking import EXPORT
+from tests.support.nfs_caller import Caller, ok, result_in
+from tests.support.programs import PATIENCE_S, QUNFS, eventually
+from tests.support.rfc1813 import FILE_SYNC, GUARDED, words
+
+PAUSE_S = 0.15
+
+
+class Worker(threading.Thread):
+    """A worker repeats a round of calls.  Each step of the generator ``round_of(number)`` is one call."""
+
+    def __init__(self, round_of):
+        super().__init__(daemon=True)
+        self._round_of, self._ending = round_of, threading.Event()
+        self.rounds, self.longest_s, self._error = 0, 0.0, None
+        self.start()
+
+    def run(self):
+        try:
+            while not self._ending.wait(PAUSE_S):
+                began = time.monotonic()
+                for _ in self._round_of(self.rounds):
+                    self.longest_s, began = max(self.longest_s, time.monotonic() - began), time.monotonic()
+                self.rounds += 1
+        except BaseException as error:
+            self._error = error
+
+    def goes_on(self):
+        """Wait for a whole further round, and raise what has gone wrong."""
+        before = self.rounds
+        eventually(lambda: self._error or self.rounds > before + 1)
+        if self._error is not None:
+            raise self._error
+
+    def end(self):
+        self._ending.set()
+        self.join(PATIENCE_S)
+        return self._error
+
+
+def bytes_of(number):
+    return Random(number).randbytes(1 + number * 7919 % 40_000)
+
+
+def files_in(folder):
+    """Return a round that makes, renames, reads and removes files.  Every tenth file stays."""
+    folder.mkdir()
+
+    def round_of(number):
+        draft, path = folder / "draft", folder / str(number)
+        with draft.open("wb", buffering=0) as file:
+            yield file.write(bytes_of(number))
+            yield os.fsync(file.fileno())
+        yield
+        yield draft.rename(path)
+        yield (folder / "link").symlink_to(path.name)
+        assert (folder / "link").read_bytes() == bytes_of(number)
+        yield
+        yield (folder / "link").unlink()
+        if number % 10:
+            yield path.unlink()
+
+    return round_of
+
+
+def check_files(folder, rounds):
+    expected = {str(number): bytes_of(number) for number in range(0, rounds, 10)}
+    assert {path.name: path.read_bytes() for path in folder.iterdir()} == expected
+
+
+def kept_out_of(path):
+    """Return a round that tries to take a lock which another mount holds."""
+
+    def round_of(_number):
+        with path.open("rb") as file:
+            try:
+                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                yield
+            else:
+                raise AssertionError("the lock is lost")
+
+    return round_of
+
+
+class NfsServer:
+    """This is ``qunfs nfs`` with a client that repeats a call until it is answered, as a hard mount does."""
+
+    def __init__(self, directory, client):
+        self._words = [*QUNFS, "nfs", directory, "--client", client, "--export", EXPORT]
+        self._port, self._process = 0, None
+
+    def start(self, release):
+        self.stop()
+        listen = ["--listen", f"127.0.0.1:{self._port}"]
+        self._process = subprocess.Popen([*self._words, *listen], stdout=subprocess.PIPE, text=True, **release.how)
+        self._port = next(int(found[1]) for line in self._process.stdout if (found := re.search(r"port=(\d+)", line)))
+
+    def stop(self):
+        if self._process is not None:
+            self._process.terminate()
+            self._process.communicate(timeout=PATIENCE_S)
+            self._process = None
+
+    def call(self, name, *arguments):
+        message, end = Caller(None).message(name, *arguments), time.monotonic() + PATIENCE_S
+        for _ in itertools.takewhile(lambda _: time.monotonic() < end, itertools.count()):
+            try:
+                with (
+                    socket.create_connection(("127.0.0.1", self._port), PATIENCE_S) as link,
+                    link.makefile("rb") as replies,
+                ):
+                    link.sendall(words(1 << 31 | len(message)) + message)
+                    if len(head := replies.read(4)) == 4:
+                        return ok(result_in(replies.read(int.from_bytes(head) ^ 1 << 31), name))
+            except ConnectionError:
+                pass
+            time.sleep(0.05)
+        raise TimeoutError(name)
+
+    def files_in(self, name):
+        """Return a round like that of :func:`files_in`."""
+        folder = self.call("mkdir", self.call("mnt", b"/").handle, name.encode(), {"mode": 0o777}).handle
+
+        def round_of(number):
+            data, final = bytes_of(number), b"%d" % number
+            yield (handle := self.call("create", folder, b"draft", (GUARDED, {"mode": 0o644})).handle)
+            yield self.call("write", handle, 0, len(data), FILE_SYNC, data)
+            yield self.call("rename", folder, b"draft", folder, final)
+            assert self.call("read", handle, 0, 1 << 16).data == data
+            yield
+            if number % 10:
+                yield self.call("remove", folder, final)
+
+        return round_of

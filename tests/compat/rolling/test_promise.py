@@ -1,0 +1,165 @@
+"""In the previous release's protocol, this checkout answers, sends and stores what that release does."""
+
+import ast
+import os
+import re
+import subprocess
+import sys
+from collections import Counter
+from hashlib import blake2b
+from pathlib import Path
+
+import pytest
+
+from qunfs.objects import REGISTRY
+from qunfs.protocol.model.protocol_numbers import FIRST, RESIZING, version_in
+from tests.compat.rolling import releases
+from tests.compat.rolling.releases import SAME_BYTES, THIS
+from tests.support.method_outcomes import ARGUMENTS, outcomes
+
+REMEDY = "put the change behind a new protocol, as docs/internals/testing.md says"
+RECORDED = (
+    "nfs",
+    "objects",
+    "delegation",
+    "locks",
+    "dump",
+    "fsck",
+    "rolling/test_promise.py::test_arguments_of_all_kinds_reach_every_method",
+)
+"""The first tier of these runs while calls are recorded."""
+RECORDED_RESIZES = ("simulation/test_resize_rules.py",)
+"""Run only in protocols that can resize. In earlier ones, their updates would wait forever."""
+DEFINES_BYTES = re.compile(r"Struct\(|struct\.pack|^_?(\w+_)?(FORMAT|MAGIC)\b|CREATE TABLE", re.MULTILINE)
+ALSO = (
+    *("blocks/names", "blocks/encryption", "block_server/losses", "cluster/history"),
+    *("net/handshake", "net/version_negotiation"),
+    *("protocol/model/packing", "protocol/model/private_ids", "protocol/store/idle_compression"),
+    *("objects/genesis", "snapshots/table", "upkeep/notices", "upkeep/job_records"),
+    *("nfsd/handles", "nfsd/locks/monitor_list", "delegation/write_back_queue", "delegation/commit_timestamps"),
+    *("own_types/execution", "own_types/values", "own_types/ids"),
+    *(f"protocol/replica/{one}" for one in ("startup", "abandoned_record_limit", "rebuild_rule", "queries")),
+    "protocol/replica/object_sync",
+    *("protocol/replica/state_machine", "nfsd/reply_cache", "locks/locker", "host/mounts", "host/reloading"),
+    *("upkeep/mount_heartbeats", "upkeep/garbage_collection", "upkeep/scrubbing", "cluster/tables"),
+)
+"""These define formats without the usual signs."""
+NOT_OURS = (
+    "bench/",
+    "cli/",
+    "compat/",
+    "fuse_client/",
+    "nfsd/",
+    "net/tcp",
+    "net/unix_sockets",
+    "scan/",
+    "upkeep/inventory",
+)
+"""These have the kernel's formats, those of NFS, and temporary files."""
+
+
+def code_of_formats(release):
+    """Return a digest of each file that defines a message or a stored format, without its comments and imports."""
+    found = {}
+    for path in sorted((release.folder / "qunfs").rglob("*.py")):
+        name, text = str(path.relative_to(release.folder / "qunfs").with_suffix("")), path.read_text()
+        if name in ALSO or (DEFINES_BYTES.search(text) and not name.startswith(NOT_OURS)):
+            tree = ast.parse(text)
+            for node in ast.walk(tree):
+                if isinstance(getattr(node, "body", None), list):
+                    node.body = [one for one in node.body if not _says_nothing(one)] or [ast.Pass()]
+            found[name] = blake2b(ast.unparse(tree).encode(), digest_size=8).hexdigest()
+    return found
+
+
+def _says_nothing(node):
+    is_text = isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+    return is_text or isinstance(node, ast.Import | ast.ImportFrom)
+
+
+def unchecked(old, new):
+    """Return the lines that same_bytes.txt lacks."""
+    before, now, checked = code_of_formats(old), code_of_formats(new), SAME_BYTES.read_text().splitlines()
+    lines = [f"{name} {now.get(name, 'gone')}" for name in sorted(before | now) if before.get(name) != now.get(name)]
+    return [line for line in lines if line not in checked]
+
+
+def test_a_release_has_the_previous_protocol_or_the_next(previous):
+    assert THIS.protocol - previous.protocol in (0, 1)
+    assert set(ALSO) <= set(code_of_formats(THIS))
+
+
+def test_no_format_changes_without_a_new_protocol(previous):
+    """A raised number is not enough, since a second change could go by it unnoticed."""
+    lines = unchecked(previous, THIS)
+    assert not lines, f"{REMEDY}; if no byte of a released protocol changes, add to {SAME_BYTES}:\n" + "\n".join(lines)
+
+
+@pytest.mark.full
+def test_a_changed_format_is_noticed_and_a_changed_comment_is_not(tmp_path):
+    changed = releases.copy(tmp_path)
+    changed.edit("qunfs/blocks/messages.py", '"""The result code of a request."""', '"""A request ends so."""')
+    assert not unchecked(THIS, changed)
+    changed.edit("qunfs/blocks/messages.py", "WRONG_NAME = 6", "WRONG_NAME = 7")
+    changed.edit("qunfs/vfs/journal.py", 'b"3 "', 'b"4 "')
+    (tmp_path / "qunfs/server/new.py").write_text('ROW = Struct(">Q")\n')
+    assert [line.split()[0] for line in unchecked(THIS, changed)] == ["blocks/messages", "server/new", "vfs/journal"]
+
+
+def test_arguments_of_all_kinds_reach_every_method():
+    """The recording gets its odd calls from here."""
+    reached = {line.split()[0] for line in outcomes(1, 6000 if "QUNFS_RECORD" in os.environ else 2000)}
+    assert reached == set(ARGUMENTS)
+
+
+def record(protocol, calls):
+    """Record today's tests in a released protocol.  Those that need a later one fail, which does not matter."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST", "QUNFS_TEST"))}
+    words = ["-p", "tests.compat.rolling.recording", "-p", "no:cacheprovider", "--quick", "-q", "--tb=no"]
+    tests = RECORDED + (RECORDED_RESIZES if protocol >= RESIZING else ())
+    ended = subprocess.run(
+        [sys.executable, "-m", "pytest", *words, *(f"tests/{one}" for one in tests)],
+        env=environment | {"QUNFS_RECORD": str(calls), "QUNFS_RECORD_PROTOCOL": str(protocol)},
+        cwd=THIS.folder,
+        capture_output=True,
+        text=True,
+    )
+    assert ended.returncode in (0, 1), ended.stdout + ended.stderr
+    return calls
+
+
+@pytest.fixture(scope="module")
+def recorded(previous, tmp_path_factory):
+    return record(previous.protocol, tmp_path_factory.mktemp("recorded") / "calls")
+
+
+def replayed(release, calls):
+    script = Path(__file__).with_name("replay.py")
+    return subprocess.check_output([sys.executable, "-P", script, calls], text=True, **release.how).splitlines()
+
+
+def differences(before, now):
+    return Counter(new.split()[0] for old, new in zip(before, now, strict=True) if old != new)
+
+
+@pytest.mark.full
+def test_recorded_calls_and_messages_mean_the_same_to_both_releases(previous, recorded):
+    before, now = replayed(previous, recorded), replayed(THIS, recorded)
+    assert not differences(before, now), REMEDY
+    methods = {name for name, version in REGISTRY._methods if version == version_in(previous.protocol)}
+    assert not methods - {line.split()[0] for line in now}, "these methods are missing from the recording"
+
+
+@pytest.mark.long
+def test_calls_and_messages_of_older_protocols_mean_the_same_too(previous, tmp_path):
+    for protocol in range(FIRST, previous.protocol):
+        calls = record(protocol, tmp_path / str(protocol))
+        assert not differences(replayed(previous, calls), replayed(THIS, calls)), REMEDY
+
+
+@pytest.mark.long
+def test_the_replay_notices_a_change_unless_it_has_a_new_protocol(previous, successor, recorded, tmp_path):
+    before, careless = replayed(previous, recorded), releases.copy(tmp_path)
+    assert not differences(before, replayed(successor, recorded))
+    releases.change_symlinks(careless, FIRST)
+    assert "dir.symlink" in differences(before, replayed(careless, recorded))

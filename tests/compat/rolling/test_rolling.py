@@ -1,0 +1,146 @@
+"""A cluster goes from one release to the next while programs work on it.  With ``-s`` the longest waits are printed."""
+
+import fcntl
+import json
+import os
+import re
+from contextlib import ExitStack
+
+import pytest
+
+from qunfs.protocol.model.protocol_numbers import FIRST, OLDEST, RESIZING
+from tests.compat.rolling import load
+from tests.compat.rolling.releases import THIS
+from tests.support.programs import eventually, needs_fuse, qunfs
+
+pytestmark = [pytest.mark.long, needs_fuse]
+
+MOUNTS = {"new": (True, "rw"), "new-back": (True, "writeback"), "old": (False, "rw"), "old-back": (False, "writeback")}
+"""Each mount is of the new release or of the old one, and has an option.  Its client has the same name."""
+
+
+@pytest.mark.full
+def test_from_the_previous_release_to_this_one(previous, tmp_path):
+    roll(previous, THIS, tmp_path, resizes=True)
+
+
+@pytest.mark.skipif(OLDEST > FIRST, reason="this release does not run beside programs of protocol 12")
+def test_from_protocol_12_to_this_release(protocol_12, tmp_path):
+    roll(protocol_12, THIS, tmp_path, resizes=True)
+
+
+def test_from_this_release_to_one_with_the_next_protocol(successor, tmp_path):
+    roll(THIS, successor, tmp_path, marks_links=True)
+
+
+def roll(old, new, top, *, resizes=False, marks_links=False):
+    """``marks_links`` says that the new protocol shows in the access time of symbolic links."""
+    c, is_raised = top / "c", new.protocol > old.protocol
+    old.said("init", c, "-b", 1, "--contents", "replicated", "--clients", ",".join(["admin", "nfs", *MOUNTS]))
+
+    def mount(release, name):
+        release.said("mount", c, top / name, "--client", name, "-o", MOUNTS[name][1])
+
+    def after(step):
+        for worker in workers.values():
+            worker.goes_on()
+        print(f"{step}:", *(f"{name} {worker.longest_s:.1f} s" for name, worker in workers.items()), sep="  ")
+        for worker in workers.values():
+            worker.longest_s = 0.0
+
+    def end(name):
+        assert workers[name].end() is None
+        rounds[name] = workers.pop(name).rounds
+
+    def releases():
+        return [one["release"] for one in json.loads(new.said("upgrade", c, "--json"))["servers"]]
+
+    def link_time(name, link):
+        (top / name / link).symlink_to("somewhere")
+        return (top / name / link).lstat().st_atime_ns
+
+    workers, rounds, nfs = {}, {}, load.NfsServer(c, "nfs")
+    with ExitStack() as undo:
+        undo.callback(qunfs, "down", c, **new.how)
+        old.said("up", c)
+        for name, (is_new, _) in MOUNTS.items():
+            (top / name).mkdir()
+            undo.callback(qunfs, "umount", "-z", top / name, **new.how)
+            mount(new if is_new else old, name)
+        undo.callback(nfs.stop)
+        nfs.start(old)
+        held = undo.enter_context((top / "new/held").open("wb", buffering=0))
+        fcntl.flock(held, fcntl.LOCK_EX)
+        undo.callback(lambda: [worker.end() for worker in workers.values()])
+        workers |= {name: load.Worker(load.files_in(top / name / f"of-{name}")) for name in MOUNTS}
+        workers |= {
+            "nfs": load.Worker(nfs.files_in("of-nfs")),
+            "lock": load.Worker(load.kept_out_of(top / "new-back/held")),
+        }
+        (top / "old/precious").write_bytes(load.bytes_of(5))
+        old.said("snapshot", "take", c, "--label", "before")
+        after("all old")
+
+        new.said("upgrade", c, "--restart", "--server", 0, "--server", 1, "--server", 2)
+        assert releases() == [new.name] * 3 + [old.name] * 3
+        assert ("an upgrade is unfinished" in old.said("status", c)) == is_raised
+        after("three new")
+        old.said("upgrade", c, "--restart", "--server", 1)
+        assert releases()[:3] == [new.name, old.name, new.name]
+        after("one back")
+        new.said("rebuild", c, "--server", 2, "--from-nothing")
+        old.said("rebuild", c, "--server", 4, "--from-nothing")
+        new.said("snapshot", "take", c, "--label", "mixed")
+        after("rebuilt")
+        if is_raised:
+            refusal = new.said("upgrade", c, "--finish", code=1)
+            assert re.findall(r"server (\d) runs", refusal) == ["1", "3", "4", "5"]
+
+        new.said("upgrade", c, "--restart")
+        assert releases() == [new.name] * 6
+        after("all new")
+        old.said("snapshot", "restore", c, "mixed", "/precious", "--to", "/by-old")
+        if is_raised:
+            refusal = new.said("upgrade", c, "--finish", code=1)
+            assert {"nfs", "old", "old-back"} <= set(re.findall(r"client (\S+) runs", refusal))
+            assert new.protocol not in [link_time(name, f"early-{name}") for name in MOUNTS]
+        for name in ("old", "old-back"):
+            end(name)
+            old.said("umount", top / name)
+            mount(new, name)
+        nfs.start(new)
+        after("new clients")
+
+        if resizes and old.protocol < RESIZING:
+            assert "first finish the upgrade" in new.said("resize", c, "-b", 0, code=1)
+        new.said("upgrade", c, "--finish")
+        after("finished")
+        told = json.loads(new.said("upgrade", c, "--json"))
+        assert (told["protocol"], told["unfinished"]) == (new.protocol, False)
+        assert told["next_step"].startswith("none")
+        if marks_links:
+            assert {link_time(name, f"late-{name}") for name in MOUNTS} == {new.protocol}
+        if is_raised:
+            assert "this program is too old" in old.said("status", c, code=1)
+        if resizes:
+            new.said("resize", c, "-b", 0, "-t", 1)
+            after("resized")
+        held.write(b"still mine")
+        os.fsync(held.fileno())
+        for name in list(workers):
+            end(name)
+        held.close()
+
+        for name in (*MOUNTS, "nfs"):
+            load.check_files(top / "old" / f"of-{name}", rounds[name])
+        new.said("snapshot", "restore", c, "before", "/precious", "--to", "/by-new")
+        assert (top / "new/by-old").read_bytes() == (top / "new/by-new").read_bytes() == load.bytes_of(5)
+        assert not [one for one in json.loads(new.said("status", c, "--json"))["suspects"] if one["proof"]]
+        nfs.stop()
+        for name in MOUNTS:
+            new.said("umount", top / name)
+        new.said("fsck", c)
+        new.said("contents", "scrub", c)
+        eventually(lambda: qunfs("status", c, "--check", **new.how).returncode == 0)
+    logs = "".join(path.read_text() for path in (c / "log").iterdir())
+    assert not re.findall(r".*(?:Traceback|malevolent|malformed|ERROR).*", logs)

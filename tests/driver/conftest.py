@@ -1,0 +1,3 @@
+from tests.support.reactors import bench, cluster
+
+__all__ = ["bench", "cluster"]

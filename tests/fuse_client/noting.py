@@ -1,0 +1,62 @@
+"""``tests.support.fuse_process`` with handlers that write a line about what the hooks tell them.
+
+Byte 7 and all behind 100 are locked for ever, and so is every file for an exclusive flock.
+"""
+
+import errno
+import fcntl
+import json
+import os
+import sys
+
+import pyfuse3
+
+from qunfs.fuse_client import mount
+from qunfs.fuse_client.binding.handlers import LockConflict
+from qunfs.fuse_client.operations import QunfsOperations
+from qunfs.locks.ranges import END
+from tests.support.fuse_process import main
+
+
+def note(*what) -> None:
+    print(json.dumps(what), flush=True)
+
+
+class Locks:
+    owners = ()
+
+    def at_once(self, request):
+        return False
+
+    async def getlk(self, request):
+        return {7: LockConflict(fcntl.F_WRLCK, 7, 8, 0), 100: LockConflict(fcntl.F_RDLCK, 100, END, 1)}.get(
+            request.start
+        )
+
+    async def setlk(self, request):
+        note("lock", request.is_flock, request.kind, request.start, request.end, request.pid, request.owner)
+        if request.start == 7 or (request.is_flock and request.kind == fcntl.F_WRLCK):
+            if request.waits:
+                await request.interrupted.wait()
+            raise pyfuse3.FUSEError(errno.EINTR if request.waits else errno.EAGAIN)
+
+
+class Noting(QunfsOperations):
+    def on_write(self, request):
+        note("write", bool(request.flags & os.O_APPEND), request.mapped, request.thread)
+        return super().on_write(request)
+
+    def on_flush(self, request):
+        note("flush", request.owner, request.thread)
+        return super().on_flush(request)
+
+
+def noting(*args, **kwargs):
+    operations = Noting(*args, **kwargs)
+    operations.locks = Locks()
+    return operations
+
+
+if __name__ == "__main__":
+    mount.QunfsOperations = noting
+    sys.exit(main())

@@ -1,0 +1,336 @@
+"""What the kernel is told, and in which order, when a file that is open changes its size."""
+
+import errno
+import os
+import threading
+from types import SimpleNamespace
+
+import pyfuse3
+import pytest
+import trio.testing
+
+from qunfs.fuse_client import caller_syscalls
+from qunfs.fuse_client.binding.attributes import entry_attributes
+from qunfs.fuse_client.binding.handlers import Write
+from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
+from qunfs.fuse_client.caller_syscalls import FULL_BYTES
+from qunfs.fuse_client.page_cache import PageCacheIO
+from qunfs.fuse_client.page_cache import reader_of as thread_of
+from qunfs.vfs import commits, replicated_backend
+from tests.support.file_layers import ALICE, blocks, mount
+
+__all__ = ["blocks", "mount"]
+
+
+APPEND = os.O_WRONLY | os.O_APPEND
+
+
+@pytest.fixture
+def told(monkeypatch):
+    calls = []
+
+    async def send(*notifications):
+        calls.extend(notifications)
+
+    monkeypatch.setattr(to_kernel, "send", send)
+    return calls
+
+
+def append_of(offset, data, thread=1):
+    return Write(1, thread, 0, 0, offset, data, APPEND, False)
+
+
+async def reader_of(one):
+    obj = await one.create()
+    await one.put(obj, b"old")
+    return obj, await one.open(obj, os.O_RDONLY), PageCacheIO(one.kernel, one.files, one.io)
+
+
+async def test_pages_go_before_the_size_grows_and_no_answer_raises_it_sooner(mount, told):
+    one = mount()
+    obj, _, pages = await reader_of(one)
+    await mount().put(obj, b"new!", flags=APPEND)
+    attributes = (await one.service.getattr(ALICE, obj)).obj_attributes
+    one.files.learn(attributes, 0.0)
+    for expected in ([drop_pages(obj), store(obj, 6, b"!"), drop_pages(obj)], []):
+        told.clear()
+        news = one.kernel.size_of(obj).generation
+        one.kernel.answered(obj, attributes.size, one.files.find)
+        assert (one.kernel.size_of(obj).generation > news) == bool(expected)
+        await pages.before_answer(entry_attributes(attributes, 1.0))
+        assert told == expected
+
+
+async def test_an_append_that_bypasses_the_pages_drops_them_only_beside_a_reader(mount, told):
+    one = mount()
+    obj, reader, pages = await reader_of(one)
+    log = await one.open(obj, APPEND)
+    for offset, reads in enumerate([False, True, False], 3):
+        told.clear()
+        if reads:
+            await pages.read(reader, 0, 4096)
+        await pages.write(log, append_of(offset, b"x"), True)
+        assert told == [drop_pages(obj)] * reads
+    await pages.raise_size(log.file)
+    assert not told
+
+
+async def test_a_short_read_that_the_kernel_would_fill_with_zeros_fails_once(mount):
+    one = mount()
+    obj, reader, pages = await reader_of(one)
+    await one.write(await one.open(obj, APPEND), 3, b"x")
+    await mount().put(obj, b"", flags=os.O_WRONLY | os.O_TRUNC)
+    with pytest.raises(pyfuse3.FUSEError) as raised:
+        await pages.read(reader, 0, 4096)
+    assert raised.value.errno == errno.ESTALE
+    assert await pages.read(reader, 0, 4096) == b"x"
+
+
+async def shortened_under(mount, one, thread=7):
+    """A handle of a thread that has just got a lock.  The kernel still has the size from before."""
+    obj, _, pages = await reader_of(one)
+    handle = await one.open(obj)
+    one.kernel.answered(obj, 3, one.files.find)
+    await mount().put(obj, b"x", flags=os.O_WRONLY | os.O_TRUNC)
+    await one.io.contents.know(handle.file, ALICE)
+    await pages.refresh(handle.file)
+    pages.goes_on(handle.file, thread)
+    return handle, pages
+
+
+async def answer_getattr(one, pages, file, thread):
+    """Whether the kernel may keep the attributes."""
+    may_keep = one.kernel.answered(file.object, file.size, one.files.find)
+    await pages.before_answer(entry_attributes(file.known, 1.0), thread)
+    return may_keep
+
+
+async def test_nothing_disturbs_the_kernel_until_it_has_taken_a_smaller_size(mount, told):
+    one = mount()
+    handle, pages = await shortened_under(mount, one)
+    file, had = handle.file, one.kernel.size_of(handle.file.object)
+    told.clear()
+    news = had.generation
+    assert not await answer_getattr(one, pages, file, 7)
+    await pages.send_mapped(file)
+    await pages.refresh(file)
+    one.kernel.invalidate(file.object)
+    assert (told, had.generation) == ([], news)
+    await pages.read(handle, 0, 1, 7)
+    await pages.send_mapped(file)
+    assert told == [drop_pages(file.object)]
+    assert await pages.read(handle, 0, 4096, 7) == b"x"
+    assert await answer_getattr(one, pages, file, 7)
+
+
+@pytest.mark.parametrize("caller", [thread_of(7, 1), thread_of(0, 1)], ids=["seen", "hidden"])
+async def test_news_may_come_before_a_thread_wakes_and_while_its_read_is_queued(mount, told, caller):
+    one = mount()
+    handle, pages = await shortened_under(mount, one, caller)
+    await answer_getattr(one, pages, handle.file, caller)
+    await pages.read(await one.open(handle.file.object), 0, 1)
+    await pages.send_mapped(handle.file)
+    with pytest.raises(pyfuse3.FUSEError):
+        await pages.read(handle, 0, 4096, caller)
+    assert await pages.read(handle, 0, 4096, caller) == b"x"
+
+
+async def test_a_lock_on_another_file_also_shows_that_the_kernel_takes_the_smaller_size(mount, told):
+    one = mount()
+    handle, pages = await shortened_under(mount, one)
+    pages.has_locked((await one.open(await one.create(b"guard"))).file, 8)
+    await answer_getattr(one, pages, handle.file, 8)
+    await pages.read(handle, 0, 1, 8)
+    await pages.send_mapped(handle.file)
+    assert await pages.read(handle, 0, 4096, 8) == b"x"
+
+
+async def test_two_locks_that_come_together_drop_the_pages_once(mount, nursery, monkeypatch):
+    one, told, dropped = mount(), [], trio.Event()
+    _, reader, pages = await reader_of(one)
+    await pages.read(reader, 0, 4096)
+
+    async def send(*notifications):
+        told.extend(notifications)
+        await dropped.wait()
+
+    monkeypatch.setattr(to_kernel, "send", send)
+    for _ in range(2):
+        nursery.start_soon(pages.refresh, reader.file)
+    await trio.testing.wait_all_tasks_blocked()
+    dropped.set()
+    await trio.testing.wait_all_tasks_blocked()
+    assert told == [drop_pages(reader.file.object)]
+
+
+@pytest.mark.parametrize("cause", ["memory", "reader"])
+async def test_a_stream_of_full_requests_is_committed_between_two_calls(mount, nursery, monkeypatch, cause):
+    one = mount(lists_unsaved=False)  # its writes would count as the program's, whose thread it shares here
+    part, sizes = bytes(FULL_BYTES), set()
+    obj, reader, pages = await reader_of(one)
+    log = await one.open(obj, APPEND)
+    monkeypatch.setattr(commits, "NEXT_PART_S", 1000)
+    monkeypatch.setattr(commits, "_PARTS_MAX", 5)
+    if cause == "memory":
+        monkeypatch.setattr(replicated_backend, "FILE_HELD_MAX", 2 * len(part))
+    for number in range(9):
+        if number % 3 == 0:
+            with open(os.devnull, "wb", buffering=0) as null:  # noqa: ASYNC230 - a write(2) of this thread returns
+                null.write(b".")
+        await pages.write(log, append_of(log.file.size, part, threading.get_native_id()), False)
+        if cause == "reader" and number == 0:
+            nursery.start_soon(one.io.read, reader, 0, 99)
+        await trio.testing.wait_all_tasks_blocked()
+        sizes.add((log.file.known.size - len(b"old")) / len(part))
+    assert {0, 3} <= sizes <= {0, 3, 6}
+
+
+@pytest.fixture
+def thread(monkeypatch):
+    """A thread that waits in writev(2) of descriptor 3, by the numbers of 32-bit x86."""
+    seen = SimpleNamespace(count=b"1", call=b"146 0x3")
+    monkeypatch.setattr(caller_syscalls, "_writes_of", lambda _: seen.count)
+    monkeypatch.setattr(caller_syscalls, "call_of", lambda _: seen.call)
+    monkeypatch.setattr(caller_syscalls, "_appends", lambda _, descriptor: descriptor == 3)
+    return seen
+
+
+async def appender_of(one):
+    obj, _, pages = await reader_of(one)
+    log = await one.open(obj, APPEND)
+    return log, lambda data: pages.write(log, append_of(log.file.size, data), True)
+
+
+@pytest.mark.parametrize("is_seen", [False, True])
+async def test_a_commit_waits_for_the_rest_of_many_short_buffers(autojump_clock, mount, nursery, thread, is_seen):
+    one, thread.count = mount(), b"1" * is_seen
+    log, append = await appender_of(one)
+    await append(b"a" * 256)
+    nursery.start_soon(one.io.commit, log.file)
+    await trio.sleep(0.2 if is_seen else 0.01)
+    await append(b"b" * 256)
+    assert log.file.known.size == len(b"old")
+    thread.count = b"2" * is_seen
+    await trio.sleep(0.01 if is_seen else 0.03)
+    assert await mount().get(log.file.object) == b"old" + b"a" * 256 + b"b" * 256
+
+
+@pytest.mark.parametrize("cause", ["memory", "all memory", "space", "time"])
+async def test_the_rest_of_an_append_that_had_to_be_cut_is_refused(
+    autojump_clock, mount, blocks, monkeypatch, thread, cause
+):
+    one = mount()
+    log, append = await appender_of(one)
+    await append(first := os.urandom(300_000))
+    if cause == "time":
+        await one.io.commit(log.file)
+    elif cause == "space":
+        blocks.capacity = 500_000
+    else:
+        monkeypatch.setattr(replicated_backend, "FILE_HELD_MAX" if cause == "memory" else "HELD_MAX", 1000)
+    with pytest.raises(BlockingIOError):
+        await append(b"rest")
+    await mount().put(log.file.object, b"other", flags=APPEND)
+    thread.count = b"2"
+    await append(b"rest")
+    await one.io.flush(log)
+    assert await one.get(log.file.object) == b"old" + first + b"otherrest"
+
+
+@pytest.mark.parametrize("call", [b"209 0x1", b""], ids=["io_submit", "hidden"])
+async def test_an_asynchronous_append_is_not_taken_for_the_rest_of_the_last(autojump_clock, mount, thread, call):
+    one, thread.call = mount(), call
+    log, append = await appender_of(one)
+    for _ in range(2):
+        assert await append(bytes(300)) == 300
+        await one.io.commit(log.file)
+
+
+async def test_nor_is_one_of_io_uring_right_after_an_fsync(autojump_clock, mount, monkeypatch, thread):
+    """A mount that is not root's may see no system calls."""
+    one, thread.call = mount(), b""
+    monkeypatch.setattr(caller_syscalls, "read_proc", {"/proc/1/comm": b"iou-wrk-7\n"}.get)
+    log, append = await appender_of(one)
+    for _ in range(2):
+        assert await append(bytes(300)) == 300
+        log.file.note_append(False)
+        await one.io.fsync(log)
+
+
+async def test_no_part_waits_for_the_page_of_a_reader_who_waits_for_the_rest(mount, nursery, told, thread):
+    one = mount()
+    obj, reader, pages = await reader_of(one)
+    log = await one.open(obj, APPEND)
+    await pages.write(log, append_of(3, bytes(FULL_BYTES)), True)
+    nursery.start_soon(pages.read, reader, 0, 4096)
+    await trio.testing.wait_all_tasks_blocked()
+    await pages.write(log, append_of(log.file.size, bytes(FULL_BYTES)), True)
+    assert (told, log.file.known.size) == ([], 3)
+
+
+async def test_a_reader_does_not_wait_behind_a_short_part(autojump_clock, mount, told, thread):
+    one, began = mount(), trio.current_time()
+    obj, reader, pages = await reader_of(one)
+    log = await one.open(obj, APPEND)
+    await pages.write(log, append_of(3, b"x" * 300), True)
+    assert (await pages.read(reader, 0, 303), trio.current_time()) == (b"old" + b"x" * 300, began)
+
+
+@pytest.mark.parametrize("call", [b"209 0x1", None], ids=["io_submit", "hidden"])
+async def test_a_full_request_right_behind_a_commit_is_refused_if_no_call_is_seen(autojump_clock, mount, thread, call):
+    one, thread.call, thread.count = mount(), call, b"1" if call else b""
+    log, append = await appender_of(one)
+    await append(bytes(FULL_BYTES))
+    await one.io.contents.commit(log.file, whole=False)
+    with pytest.raises(BlockingIOError):
+        await append(b"rest")
+
+
+async def test_but_not_after_what_shows_that_the_call_is_over(autojump_clock, mount, thread):
+    one, thread.count = mount(), b""
+    obj, _, pages = await reader_of(one)
+    logs = [await one.open(obj, APPEND) for _ in range(2)]
+
+    async def append(log):
+        assert await pages.write(log, append_of(log.file.size, bytes(FULL_BYTES)), True) == FULL_BYTES
+        await one.io.contents.commit(log.file, whole=False)
+
+    await append(logs[0])
+    await append(logs[1])
+    pages.end_append(logs[1].file)
+    await append(logs[1])
+    await trio.sleep(1)
+    await append(logs[1])
+
+
+@pytest.mark.parametrize("is_seen", [False, True])
+async def test_a_long_call_whose_end_would_not_show_is_ended(autojump_clock, mount, monkeypatch, thread, is_seen):
+    one, thread.count = mount(), b"1" * is_seen
+    monkeypatch.setattr(caller_syscalls, "UNSEEN_BYTES_MAX", 2 * FULL_BYTES)
+    _, append = await appender_of(one)
+    counts = [await append(bytes(FULL_BYTES)) for _ in range(4)]
+    assert [count == FULL_BYTES for count in counts] == [True, True, is_seen, True]
+
+
+@pytest.mark.parametrize("ended_by", ["a refusal", "a short count"])
+async def test_with_o_direct_the_kernels_second_try_is_refused_too(
+    autojump_clock, mount, monkeypatch, thread, ended_by
+):
+    one, thread.count = mount(), b""
+    monkeypatch.setattr(caller_syscalls, "UNSEEN_BYTES_MAX", FULL_BYTES)
+    obj, _, pages = await reader_of(one)
+    log = await one.open(obj, os.O_RDWR | os.O_APPEND)
+
+    def append():
+        return pages.write(log, Write(1, 0, 0, 0, log.file.size, bytes(FULL_BYTES), APPEND | os.O_DIRECT, False), False)
+
+    await append()
+    if ended_by == "a short count":
+        assert await append() < FULL_BYTES
+    else:
+        await one.io.contents.commit(log.file, whole=False)
+        with pytest.raises(BlockingIOError):
+            await append()
+    with pytest.raises(BlockingIOError):
+        await append()
+    assert await append() == FULL_BYTES

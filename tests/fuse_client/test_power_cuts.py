@@ -1,0 +1,155 @@
+"""Real mounts with their contents on an ext4 in a file.  A copy of that file is the disk after a power cut."""
+
+import contextlib
+import os
+import subprocess
+
+import pytest
+
+from tests.support.programs import qunfs, said, skip_without_fuse
+from tests.support.write_back_cluster import fsync, running_site
+
+pytestmark = [pytest.mark.full, pytest.mark.skipif(os.geteuid() != 0, reason="loop devices need root")]
+
+SYNCED = b"0123456789" * 30_000
+
+
+class Disk:
+    """Its journal is committed only on demand, so that it stands still while it is copied."""
+
+    def __init__(self, base, size="64M"):
+        self.path, self._image, self._copy = base / "disk", base / "disk.img", base / "cut.img"
+        self.path.mkdir()
+        subprocess.run(["truncate", "-s", size, self._image], check=True)
+        options = ["-q", "-T", "default", "-E", "lazy_itable_init=0,lazy_journal_init=0"]
+        subprocess.run(["mkfs.ext4", *options, self._image], check=True)
+        self._mount()
+
+    def _mount(self):
+        subprocess.run(["mount", "-o", "loop,commit=600", self._image, self.path], check=True)
+
+    def sync(self):
+        subprocess.run(["sync", "-f", self.path], check=True)
+
+    @contextlib.contextmanager
+    def cut(self):
+        """The block stops all that uses the disk."""
+        subprocess.run(["cp", "--sparse=always", self._image, self._copy], check=True)
+        yield
+        subprocess.run(["umount", self.path], check=True)
+        self._copy.replace(self._image)
+        self._mount()
+
+    def close(self):
+        subprocess.run(["umount", "-l", self.path], check=True)
+
+
+def save(path, data):
+    path.write_bytes(data)
+    fsync(path)
+
+
+def append(path, data):
+    with path.open("ab") as file:
+        file.write(data)
+
+
+def work(here):
+    for name in ("log", "conf", "emptied", "rewritten", "shortened"):
+        save(here / name, SYNCED)
+    os.truncate(here / "shortened", 7)
+    append(here / "log", b"one more")
+    append(here / "log", b" line\n")
+    (here / "rewritten").write_bytes(b"new")
+    (here / "draft").write_bytes(b"new")
+    (here / "draft").rename(here / "conf")
+    (here / "unsynced").write_bytes(b"unsynced")
+    os.truncate(here / "emptied", 0)
+
+
+def check(here):
+    assert (here / "log").stat().st_size in (len(SYNCED), len(SYNCED) + 14)
+    before = (here / "log").stat().st_size
+    append(here / "log", b"after")
+    assert (here / "log").read_bytes() == (SYNCED + b"one more line\n")[:before] + b"after"
+    assert (here / "conf").read_bytes() == b"new"
+    assert (here / "unsynced").read_bytes() in (b"", b"unsynced")
+    assert (here / "emptied").read_bytes() == b""
+    assert (here / "rewritten").read_bytes() in (SYNCED, b"new", b"")
+    assert (here / "shortened").read_bytes() == SYNCED[:7]
+
+
+@pytest.fixture(scope="module")
+def site():
+    with running_site(clients=3) as made:
+        yield made
+
+
+@contextlib.contextmanager
+def mounted(site, base, options, lingers=False):
+    with contextlib.closing(Disk(base)) as disk:
+        mount = site.mount(options, lingers, contents=disk.path / "contents")
+        try:
+            yield disk, mount
+        finally:
+            mount.kill()
+
+
+@pytest.mark.parametrize("options", ["", "writeback"])
+def test_with_replicas_elsewhere(site, tmp_path, options):
+    with mounted(site, tmp_path, options) as (disk, mount):
+        here = mount.delegated()
+        work(here)
+        fsync(here)
+        with disk.cut():
+            mount.kill()
+        mount.start()
+        check(here)
+        assert "has lost power" in mount.log.read_text()
+        mount.umount()
+
+
+def test_neither_the_journal_nor_a_mark_undoes_attributes(site, tmp_path):
+    with mounted(site, tmp_path, "writeback", lingers=True) as (disk, mount):
+        file = mount.delegated() / "f"
+        save(file, b"old")
+        with file.open("r+b", buffering=0) as writing:
+            writing.write(b"x")
+            file.chmod(0o666)
+            assert mount.unsent()
+            disk.sync()
+        file.chmod(0o600)
+        os.utime(file, ns=(1, 2))
+        fsync(file.parent)
+        with disk.cut():
+            mount.kill()
+        mount.start()
+        assert not mount.unsent()
+        assert "sending" not in mount.log.read_text()
+        assert file.read_bytes() == b"xld"
+        assert (file.stat().st_mode & 0o777, file.stat().st_mtime_ns) == (0o600, 2)
+
+
+def test_with_replicas_on_the_same_disk(tmp_path):
+    skip_without_fuse()
+    here = tmp_path / "m"
+    here.mkdir()
+    with contextlib.ExitStack() as endings:
+        disk = endings.enter_context(contextlib.closing(Disk(tmp_path, "1G")))
+        cluster = disk.path / "c"
+        said("init", cluster, "-b", "0")
+        endings.callback(qunfs, "down", cluster)
+        said("up", cluster)
+        endings.callback(qunfs, "umount", here)
+        said("mount", cluster, here)
+        disk.sync()
+        work(here)
+        with disk.cut():
+            said("umount", here)
+            said("down", cluster)
+        said("up", cluster)
+        checked = qunfs("fsck", cluster).stdout  # the contents of the old conf may be left over
+        assert "/unsynced has lost its last unsynced bytes" in checked
+        assert "file-with" not in checked
+        said("mount", cluster, here)
+        check(here)

@@ -1,0 +1,460 @@
+"""Reading another mount's files: how many round trips an open takes, and that it sees nothing older for it.
+
+The handlers run on real replicas in this process, by a simulated clock.  ``Reader.open`` stands in for the kernel;
+``test_opening_by_path.py`` has the real one.
+"""
+
+import errno
+import os
+import random
+from contextlib import closing
+from types import SimpleNamespace
+
+import pyfuse3
+import pytest
+import trio
+import trio.testing
+
+from qunfs.blocks.encrypted_store import EncryptedStore
+from qunfs.fuse_client import caller_syscalls, file_prefetch, operations, path_resolver
+from qunfs.fuse_client.binding.handlers import Read
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import createmode3, sattr3
+from qunfs.objects.genesis import genesis_rows
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.content_store import ContentStore
+from qunfs.vfs.files import FileTable
+from qunfs.vfs.inodes import Inodes
+from qunfs.vfs.layer import FileLayer
+from qunfs.vfs.replication import RunningBlockAccess
+from tests.fuse_client.cold_mount import OPEN, OWNER, Distant
+from tests.support.file_layers import SEAL, Blocks
+from tests.support.replicated_qu import Replicas, ReplicatedQu
+from tests.support.simulated_clock import WALL_ORIGIN_NS
+
+DEEP = b"a/b/c/d/f"
+STRANGER = SimpleNamespace(uid=2000, gid=2000, umask=0, pid=(1 << 30) + 1)
+
+
+class Writer:
+    """Another client, which makes files by path."""
+
+    def __init__(self, replicas, store, replication):
+        self.service = MetadataService(ReplicatedQu(replicas, 1), 6, random.Random(1).getrandbits)
+        files = FileTable(store, Inodes(0), now_ns=lambda: replicas.wall_ns, replication=replication)
+        self.layer = FileLayer(self.service, store, files)
+
+    async def place(self, path):
+        *directories, name = path.split(b"/")
+        parent = ROOT
+        for part in directories:
+            await self.service.mkdir(OWNER, parent, part, sattr3(mode=0o755))
+            parent = (await self.service.lookup(OWNER, parent, part)).object
+        return parent, name
+
+    async def write(self, path, data, mode=0o644):
+        made = await self.service.create(OWNER, *await self.place(path), createmode3.UNCHECKED, sattr3(mode=mode))
+        handle = await self.layer.open(made.obj, os.O_WRONLY, OWNER)
+        if data:
+            await self.layer.write(handle, 0, data)
+        await self.layer.release(handle)
+        return made.obj
+
+    async def rename(self, source, target):
+        assert not (await self.service.rename(OWNER, *await self.place(source), *await self.place(target))).status
+
+
+class Reader:
+    """A distant mount and a program on it."""
+
+    def __init__(self, replicas, store, replication, **options):
+        self.core = Distant(replicas, 2)
+        service = MetadataService(self.core, 6, random.Random(2).getrandbits)
+        self.mount = operations.QunfsOperations(service, store, replication=replication, **options)
+        self.user = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=1 << 30)
+        self.path, self.flags = b"", os.O_RDONLY
+
+    async def look_up(self, path, user=None, start=ROOT, count=None):
+        self.path = path
+        for name in path.split(b"/")[:count]:
+            start = (await self.mount.lookup(start, name, user or self.user)).st_ino
+        return start
+
+    async def contents(self, obj, user=None):
+        fh = (await self.mount.open(obj, self.flags, user or self.user)).fh
+        try:
+            return await self.mount.on_read(Read(fh, 0, 0, 1 << 20))
+        finally:
+            await self.mount.release(fh)
+
+    async def read(self, path, user=None, start=ROOT):
+        return await self.contents(await self.look_up(path, user, start), user)
+
+    async def list(self, path):
+        handle = await self.mount.opendir(await self.look_up(path), self.user)
+        await self.mount.readdir(handle, 0, [])
+        await self.mount.releasedir(handle)
+
+    async def round_trips(self, program):
+        began = trio.current_time()
+        await program
+        return round((trio.current_time() - began) / self.core.round_trip_s)
+
+
+@pytest.fixture
+def blocks():
+    return Blocks()
+
+
+@pytest.fixture
+async def pair(request, tmp_path, monkeypatch, nursery, blocks, autojump_clock):
+    async def path_of_open(*_):
+        return reader.path
+
+    monkeypatch.setattr(pyfuse3, "readdir_reply", lambda *_: True)
+    monkeypatch.setattr(pyfuse3, "invalidate_inode", lambda *_, **__: None)
+    monkeypatch.setattr(caller_syscalls, "call_of", lambda *_: OPEN + b" 0x0 0x0 %#x" % reader.flags)
+    monkeypatch.setattr(path_resolver, "path_of_open", path_of_open)
+    replicas = Replicas(genesis_rows(1000, 1000, 0o777, WALL_ORIGIN_NS))
+    with closing(ContentStore(tmp_path / "w")) as there, closing(ContentStore(tmp_path / "r")) as here:
+        one, other = (RunningBlockAccess(EncryptedStore(blocks, SEAL), lambda: None, nursery) for _ in range(2))
+        reader = Reader(replicas, here, other, **getattr(request, "param", {}))
+        nursery.start_soon(reader.mount.ahead.run)
+        yield reader, Writer(replicas, there, one)
+
+
+nocto = pytest.mark.parametrize("pair", [{"revalidate": False, "attr_timeout": 60, "entry_timeout": 60}], indirect=True)
+
+
+async def warm(pair, path=DEEP, data=b"old"):
+    """Write and read a file, and let all that the reader believes expire."""
+    reader, writer = pair
+    obj = await writer.write(path, data)
+    assert await reader.read(path) == data
+    await trio.sleep(2)
+    return obj
+
+
+# ---- round trips
+
+
+@pytest.mark.parametrize("round_trip_s", [0.001, 0.02, 0.3])
+@pytest.mark.parametrize("depth", [0, 1, 4, 12])
+async def test_a_warm_open_takes_one_round_trip_at_any_depth_and_distance(pair, depth, round_trip_s):
+    reader, _ = pair
+    reader.core.round_trip_s, path = round_trip_s, b"".join(b"d%d/" % level for level in range(depth)) + b"f"
+    await warm(pair, path)
+    await reader.read(path)  # By now, all replicas of a directory's quorum have been asked for its entries.
+    await trio.sleep(2)
+    assert await reader.round_trips(reader.read(path)) == 1
+
+
+async def test_so_does_an_open_of_another_path_than_the_last(pair):
+    reader, _ = pair
+    paths = [b"t/%s/%s/f" % (one, other) for one in (b"a", b"b") for other in (b"x", b"y")]
+    for path in paths:
+        await warm(pair, path)
+    for path in paths * 2:
+        await trio.sleep(2)
+        trips = await reader.round_trips(reader.read(path))
+    assert trips == 1
+
+
+async def test_so_does_an_open_of_a_missing_file(pair):
+    reader, _ = pair
+    await warm(pair)
+
+    async def fail():
+        with pytest.raises(pyfuse3.FUSEError) as error:
+            await reader.read(b"a/b/c/d/missing")
+        assert error.value.errno == errno.ENOENT
+
+    assert await reader.round_trips(fail()) == 1
+
+
+async def test_so_does_an_open_of_a_path_that_repeats_a_name(pair):
+    reader, _ = pair
+    reader.core.round_trip_s, path = 0.3, b"app/modules/a/modules/b/f"
+    await warm(pair, path)
+    await trio.sleep(2)
+    directory = await reader.look_up(b"app")
+    assert await reader.round_trips(reader.read(path.removeprefix(b"app/"), start=directory)) == 1
+
+
+@pytest.mark.parametrize("path", [b"a/b/f", b"a/b/c/d/e/g/h/f"])
+async def test_an_open_for_writing_asks_for_directories_name_and_file(pair, path):
+    reader, _ = pair
+    await warm(pair, path)
+    reader.flags = os.O_RDWR
+    assert await reader.round_trips(reader.read(path)) == 3
+
+
+@nocto
+async def test_nocto_opens_no_replaced_file_for_writing(pair):
+    """ESTALE makes the kernel look the name up again."""
+    reader, writer = pair
+    obj = await warm(pair)
+    await writer.write(b"new", b"new")
+    await writer.rename(b"new", DEEP)
+    with pytest.raises(pyfuse3.FUSEError) as error:
+        await reader.mount.open(obj, os.O_RDWR, reader.user)
+    assert error.value.errno == errno.ESTALE
+
+
+@nocto
+@pytest.mark.parametrize("data", [b"text", b""])
+async def test_nocto_opens_from_the_cache_until_it_expires(pair, data):
+    reader, writer = pair
+    await warm(pair, data=data)
+    await writer.write(DEEP, b"newer")
+    reader.core.calls.clear()
+    assert (await reader.read(DEEP), reader.core.calls) == (data, [])
+    await trio.sleep(60)
+    assert await reader.read(DEEP) == b"newer"
+
+
+@nocto
+async def test_a_listing_brings_the_roots(pair):
+    reader, writer = pair
+    await writer.write(b"t/f", b"text")
+    await reader.list(b"t")
+    reader.core.calls.clear()
+    assert (await reader.read(b"t/f"), reader.core.calls) == (b"text", [])
+
+
+# ---- close-to-open consistency
+
+
+async def test_an_open_sees_the_last_close(pair):
+    reader, writer = pair
+    await warm(pair)
+    for data in (b"one", b"two", b"three"):
+        await writer.write(DEEP, data)
+        assert await reader.read(DEEP) == data
+
+
+@nocto
+async def test_a_root_is_not_used_with_newer_attributes(pair):
+    reader, writer = pair
+    obj = await warm(pair)
+    await writer.write(DEEP, b"new")
+    attributes = (await writer.service.getattr(OWNER, obj)).obj_attributes
+    reader.mount._files.learn(attributes, trio.current_time())  # as from the reply to an update
+    assert await reader.read(DEEP) == b"new"
+
+
+async def test_an_open_without_its_own_lookup_asks(pair):
+    """That happens through /proc/self/fd, and when the kernel lets two threads share one LOOKUP."""
+    reader, writer = pair
+    obj = await warm(pair)
+    await reader.look_up(DEEP, SimpleNamespace(uid=1000, gid=1000, umask=0, pid=reader.user.pid + 1))
+    await writer.write(DEEP, b"new")
+    assert await reader.contents(obj) == b"new"
+
+
+@pytest.mark.parametrize("sign", ["other flags", "a GETATTR", "time"])
+async def test_the_lookup_of_an_open_that_failed_serves_no_other_call(pair, sign):
+    reader, writer = pair
+    obj = await warm(pair)
+    reader.flags = os.O_DIRECTORY if sign == "other flags" else os.O_RDONLY
+    await reader.look_up(DEEP)
+    if sign == "a GETATTR":
+        await reader.mount.getattr(obj, reader.user)
+    await trio.sleep(0.06 if sign == "time" else 0)
+    await writer.write(DEEP, b"new")
+    reader.flags = os.O_RDONLY
+    assert await reader.contents(obj) == b"new"
+
+
+@pytest.mark.parametrize("again", ["the same path", "the rest of the path"])
+async def test_the_steps_of_an_abandoned_open_serve_no_other(pair, again):
+    reader, writer = pair
+    await warm(pair)
+    directory = await reader.look_up(DEEP, count=4)
+    await writer.write(DEEP, b"new")
+    assert await (reader.read(DEEP) if again == "the same path" else reader.read(b"f", start=directory)) == b"new"
+
+
+@pytest.mark.parametrize("level", [b"a", b"a/b", b"a/b/c/d"])
+async def test_an_open_follows_a_replaced_directory(pair, level):
+    reader, writer = pair
+    await warm(pair)
+    await writer.rename(level, b"gone")
+    await writer.write(DEEP, b"new")
+    assert await reader.read(DEEP) == b"new"
+
+
+async def test_an_open_never_sees_a_directory_as_it_was_before_it_came_back(pair):
+    """The query of the file is answered first, and the one that finds its directory in place only after the rename."""
+    reader, writer = pair
+    await warm(pair, b"t/live/f")
+    await writer.rename(b"t/live", b"t/staging")
+    await writer.write(b"t/staging/f", b"bad")
+    service, is_first = reader.mount._service, True
+    service.batches = lambda directories: [[one] for one in directories]
+    find_all = service.find_all
+
+    async def out_of_order(who, names, last):
+        nonlocal is_first
+        if names[0][1] == b"live" and is_first:
+            is_first = False
+            await trio.sleep(0.1)
+            await writer.write(b"t/staging/f", b"new")
+            await writer.rename(b"t/staging", b"t/live")
+        return await find_all(who, names, last)
+
+    service.find_all = out_of_order
+    assert await reader.read(b"t/live/f") == b"new"
+    assert not is_first
+
+
+async def test_a_name_that_this_mount_makes_during_the_open_is_not_denied(pair):
+    """The kernel would drop the new dentry."""
+    reader, _ = pair
+    await warm(pair)
+    directory = await reader.look_up(b"a/b/new", count=2)
+    made = await reader.mount.mkdir(directory, b"new", 0o755, SimpleNamespace(uid=1000, gid=1000, umask=0, pid=5 << 28))
+    assert (await reader.mount.lookup(directory, b"new", reader.user)).st_ino == made.st_ino
+
+
+# ---- permissions
+
+
+async def test_only_readers_get_a_root_with_the_attributes(pair):
+    _, writer = pair
+    service, roots = writer.service, []
+    files = {mode: await writer.write(b"t/%o" % mode, b"text", mode) for mode in (0o600, 0o602, 0o604, 0o601)}
+    directory, _ = await writer.place(b"t/")
+    service.on_root, who = lambda attributes, *_: roots.append(attributes.mode), Credentials(2000, 2000)
+    for mode, obj in files.items():
+        assert (await service.getattr(who, obj)).obj_attributes.mode == mode
+        assert (await service.lookup(who, directory, b"%o" % mode)).object == obj
+    await service.attributes_of(who, files.values())
+    assert sorted(roots) == [0o601] * 3 + [0o604] * 3
+
+
+@nocto
+async def test_a_cached_root_serves_only_the_user_who_got_it(pair):
+    """The cluster's file may not let this client act for the other one."""
+    reader, _ = pair
+    await warm(pair)
+    reader.core.calls.clear()
+    assert await reader.read(DEEP, STRANGER) == b"old"
+    assert [call.credentials.uid for _, calls in reader.core.calls for call in calls] == [STRANGER.uid]
+
+
+async def test_a_path_is_not_resolved_below_a_directory_that_was_closed(pair):
+    reader, writer = pair
+    await warm(pair)
+    await writer.service.setattr(OWNER, (await writer.place(b"a/b/"))[0], sattr3(mode=0o700))
+    with pytest.raises(pyfuse3.FUSEError) as error:
+        await reader.read(b"a/b/missing", STRANGER)
+    assert error.value.errno in (errno.EACCES, errno.ESTALE)
+
+
+# ---- prefetching small files
+
+
+async def listed(pair, count, size=100):
+    reader, writer = pair
+    paths = {b"t/f%d" % number: bytes([number + 1]) * size for number in range(count)}
+    for path, data in paths.items():
+        await writer.write(path, data)
+    await reader.list(b"t")
+    return paths
+
+
+async def test_reading_a_listed_directory_takes_few_fetches(pair, blocks):
+    reader, _ = pair
+    for path, data in (await listed(pair, 40)).items():
+        assert await reader.read(path) == data
+    assert blocks.gets <= 6
+    assert blocks.fetched == 40
+
+
+async def test_so_does_reading_a_small_directory_by_name(pair, blocks):
+    reader, writer = pair
+    paths = {b"t/f%d" % number: bytes([number + 1]) * 100 for number in range(20)}
+    for path, data in paths.items():
+        await writer.write(path, data)
+    for path, data in paths.items():
+        assert await reader.read(path) == data
+    assert blocks.gets <= 6
+
+
+@pytest.mark.parametrize("lists", [True, False])
+async def test_a_reader_that_goes_on_to_another_directory_finds_its_files_prefetched(pair, blocks, lists):
+    reader, writer = pair
+    for number in range(4):
+        await writer.write(b"next/f%d" % number, b"next %d" % number)
+    for path in await listed(pair, 4):
+        await reader.read(path)
+    await (reader.list(b"next") if lists else reader.read(b"next/f0"))
+    await trio.sleep(0.1)
+    assert blocks.fetched == 8
+
+
+async def test_one_file_of_each_directory_prefetches_nothing(pair, blocks):
+    reader, writer = pair
+    for number in range(10):
+        await writer.write(b"d%d/f%d" % divmod(number, 2), b"%d" % number)
+    for number in range(5):
+        await reader.read(b"d%d/f0" % number)
+    await trio.sleep(1)
+    assert blocks.fetched == 5
+    assert "dir.readdir" not in [call.method for _, calls in reader.core.calls for call in calls]
+
+
+async def test_single_reads_prefetch_nothing(pair, blocks):
+    reader, _ = pair
+    for path in list(await listed(pair, 10))[:3]:
+        await reader.read(path)
+        await trio.sleep(2)
+    assert blocks.fetched == 3
+
+
+async def test_each_read_prefetches_a_bounded_amount(pair, blocks):
+    reader, _ = pair
+    for path in list(await listed(pair, 12, file_prefetch.BYTES_PER_READ // 2))[:3]:
+        await reader.read(path)
+    await trio.testing.wait_all_tasks_blocked()
+    assert blocks.fetched == 2 + 2 * 2
+
+
+async def test_a_reader_does_not_wait_for_its_neighbours(pair, blocks):
+    reader, _ = pair
+    paths, get, stalled = await listed(pair, 10), blocks.get, []
+
+    async def only_single_blocks(names):
+        if len(names) > 1:
+            stalled.append(names)
+            await trio.sleep_forever()
+        return await get(names)
+
+    blocks.get = only_single_blocks
+    for path in list(paths)[:2]:
+        assert await reader.round_trips(reader.read(path)) == 1
+    await trio.testing.wait_all_tasks_blocked()
+    assert stalled
+    assert await reader.round_trips(reader.read(list(paths)[2])) == 1 + 5, "its block is in the stalled batch: 50 ms"
+
+
+async def test_listings_of_a_changing_directory_do_not_pile_up(pair):
+    reader, writer = pair
+    await listed(pair, 10)
+    for number in range(5):
+        await writer.write(b"new", b"version %d" % number)
+        await writer.rename(b"new", b"t/f0")
+        await reader.list(b"t")
+    queues = {id(queue): queue for queue in reader.mount._small_files._queues.values()}
+    assert sum(map(len, queues.values())) == 10
+
+
+async def test_a_neighbour_that_changes_after_the_prefetch_is_read_anew(pair):
+    reader, writer = pair
+    first, second, third = await listed(pair, 3)
+    await reader.read(first)
+    await reader.read(second)
+    await writer.write(third, b"n" * 100)
+    assert await reader.read(third) == b"n" * 100

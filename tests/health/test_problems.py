@@ -1,0 +1,119 @@
+"""Problems, verdicts and the guard, without a running cluster."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from qunfs import cluster
+from qunfs.cluster import resizing
+from qunfs.health.codes import Code
+from qunfs.health.problems import Health, problems, verdict
+from qunfs.health.stop_safety import Action, faults_left, obstacles, still_restarting
+from qunfs.health.view import PublishedRecords
+from qunfs.protocol.model.quorum import threshold
+from tests.support.commands import here
+from tests.support.health_views import CASES, everywhere, view_of
+
+ROOT = Path(__file__).parents[2]
+ALL = "STOP ROTATE REBUILD REPLACE RESIZE JOIN"
+RULES = [
+    # The verdict, the actions on server 3 that are refused at t = 1, and the codes.
+    ("DOWN", ALL, "NO_SPACE"),
+    ("DOWN", "", "UNAVAILABLE BLOCKS_UNWRITABLE RESIZE_PAUSED"),
+    ("DEGRADED", ALL, "REPLICA_DOWN REPLICA_STARTING REPLICA_REBUILDING START_UNACKNOWLEDGED DISK_FULL DATA_DAMAGED"),
+    ("DEGRADED", ALL, "CLOCK_WRONG LINK_BROKEN BLOCK_SERVER_DOWN BLOCK_SERVER_FAILING"),
+    ("DEGRADED", "STOP ROTATE REBUILD REPLACE JOIN", "SERVER_LIES"),
+    ("DEGRADED", "STOP ROTATE REBUILD REPLACE RESIZE", "BLOCKS_LOST"),
+    ("DEGRADED", "ROTATE REPLACE", "CONFIG_OUTDATED CONFIG_FORKED"),
+    ("DEGRADED", "", "BLOCK_DISK_FULL BLOCK_SPACE_LOW SNAPSHOTS_HOLD_SPACE FILES_UNREADABLE SNAPSHOTS_DAMAGED"),
+    ("DEGRADED", "", "COPIES_MISSING BLOCK_SERVER_ACCUSED UPKEEP_FAILED UPKEEP_LATE SNAPSHOT_MISSED RESIZE_UNFINISHED"),
+    ("DEGRADED", "", "NAMESPACE_LOST"),
+    ("DEGRADED", "", "SNAPSHOTS_HOLD_QUOTA CLIENT_GROWING"),
+    ("UNKNOWN", "ROTATE REBUILD REPLACE RESIZE", "BLOCKS_UNKNOWN"),
+    ("UNKNOWN", "", "SCRUB_UNKNOWN NO_CLIENT_KEYS"),
+    ("HEALTHY", "ROTATE REPLACE", "CLIENT_OUTDATED CLIENT_CUT_OFF"),
+    ("HEALTHY", "", "CLOCK_SKEWED UPGRADE_UNFINISHED RESIZE_RUNNING MOUNT_KILLED MOUNT_WAITING UPDATES_REFUSED"),
+    ("HEALTHY", "", "MOUNT_EXPIRED SNAPSHOT_INCONSISTENT"),
+]
+EXPECTED = {code: (health, refused.split()) for health, refused, codes in RULES for code in codes.split()}
+
+
+@pytest.fixture(scope="module")
+def made(tmp_path_factory):
+    """A cluster that can have every problem, so with a schedule of snapshots and a resize."""
+    directory = cluster.create(tmp_path_factory.mktemp("model") / "c", b=1, clients=1, contents="replicated").directory
+    assert here("snapshot", "schedule", directory, "1h:1d")[0] == 0
+    assert here("client", "quota", directory, "client-1", "--size", "1G")[0] == 0
+    return resizing.begin(directory, threshold(0, 0), None)
+
+
+def codes(found):
+    return [one.code.name for one in found]
+
+
+def test_a_healthy_cluster_allows_everything(made):
+    view = view_of(made)
+    assert (problems(view), verdict(view).health, faults_left(view)) == ([], Health.HEALTHY, 1)
+    assert not any(obstacles(view, action, server) for action in Action for server in (None, 0))
+
+
+@pytest.mark.parametrize("code", Code, ids=lambda code: code.name)
+def test_every_code_against_every_action(made, code):
+    view, (health, refused) = view_of(made, **CASES[code.name]), EXPECTED[code.name]
+    (problem,) = [one for one in problems(view) if one.code is code]
+    assert verdict(view).health.name == health
+    for server in (3, None):
+        assert [action.name for action in Action if obstacles(view, action, server)] == refused
+    assert faults_left(view) == (0 if "REBUILD" in refused else 1)
+    if problem.server == 0:
+        assert not any(obstacles(view, action, 0) for action in Action), "its own problem"
+
+
+def test_snapshots_are_not_blamed_for_a_quota_that_they_do_not_hold(made):
+    case = CASES["SNAPSHOTS_HOLD_QUOTA"]
+    usage = case["blocks"][0]["usage"]
+    only_live_files = everywhere(usage=usage._replace(bytes=usage.clients[1]))
+    for change in (
+        {"blocks": only_live_files | {0: {"usage": usage}}},
+        {"records": PublishedRecords(True, gc={"bytes": 9})},
+    ):
+        assert not problems(view_of(made, **case | change))
+
+
+def test_links_to_a_server_do_not_block_its_replacement(made):
+    view = view_of(made, everywhere(unreached=[(0, "timed out")]) | {0: {"unreached": [(1, "timed out")]}})
+    assert not obstacles(view, Action.REPLACE, 0)
+    assert obstacles(view, Action.REPLACE, 1)
+    assert all(obstacles(view, action, 0) for action in (Action.STOP, Action.REBUILD)), "it could not come back"
+
+
+def test_faults_are_counted_by_server(tmp_path):
+    made = cluster.create(tmp_path / "c", b=0, t=2, clients=1, contents="replicated")
+    one = view_of(made, {0: {"room": "none", "unreached": [(1, ""), (2, "")]}}, {0: {"losses": 1}})
+    assert (faults_left(one), obstacles(one, Action.REPLACE, 3)) == (1, [])
+    assert obstacles(one, Action.RESIZE)
+    two = view_of(made, {0: {"room": "none"}}, {1: {"losses": 1}})
+    assert (faults_left(two), codes(obstacles(two, Action.REPLACE, 3))) == (0, ["DISK_FULL", "BLOCKS_LOST"])
+    assert not obstacles(two, Action.REPLACE, 1)
+
+
+def test_a_restart_waits_only_for_what_it_can_cure(made):
+    view = view_of(made, {0: {"room": "none", "stage": "asking"}, 1: None}, {0: {"losses": 1}})
+    assert codes(still_restarting(view, 0)) == ["REPLICA_STARTING"]
+
+
+def test_remedies_name_the_directory_and_the_server_and_leave_paths_alone(made):
+    assert problems(view_of(made, **CASES["SERVER_LIES"]))[0].remedy.endswith(f"server replace {made.directory} 0")
+    assert problems(view_of(made, **CASES["MOUNT_KILLED"]))[0].remedy.endswith("'/part I'")
+
+
+def test_the_manual_and_the_alerts_have_the_same_codes():
+    page = (ROOT / "docs/reference/troubleshooting.md").read_text()
+    rows = re.findall(r"^\| \*\*([A-Z_]+)\*\* \| (\w+) \| (.*?) ?\| .*? \| (.*?) \|$", page, re.MULTILINE)
+    assert [(*row[:3], row[3].replace("`", "")) for row in rows] == [
+        (code.name, code.severity.name.lower(), ", ".join(one.name.lower() for one in code.impact), code.remedy)
+        for code in Code
+    ]
+    for alert in (ROOT / "qunfs/deploy/monitoring/alerts.yml").read_text().split("- alert: ")[1:]:
+        assert re.search(r"problem: (\w+)", alert)[1] in Code.__members__

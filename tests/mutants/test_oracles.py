@@ -1,0 +1,208 @@
+"""The simulator's oracles notice broken rules."""
+
+from collections.abc import Callable
+
+import msgpack
+import pytest
+
+from qunfs.delegation import conflicts
+from qunfs.delegation.write_back_queue import Backlog, Entry
+from qunfs.objects.state import unpack_attributes
+from qunfs.protocol.client import removal_check, update
+from qunfs.protocol.model import lease
+from qunfs.protocol.model.errors import WrongClock
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.quorum import ThresholdQuorums
+from qunfs.protocol.replica import delegation_checks
+from tests.mutants.catalogue import MUTANTS
+from tests.mutants.patching import replace, returns, wrap
+from tests.mutants.running import _in_child
+from tests.simulation.plans import burials_plan, first_violation, locks_plan, mirrors_plan, outages_plan, resizes_plan
+from tests.simulation.world import Plan
+
+
+def violation_with(breaks, plans, is_wanted=bool) -> str:
+    """Call ``breaks`` in a child process, and return the first wanted violation of the plans there."""
+
+    def search():
+        breaks()
+        return "the simulator", first_violation(plans, is_wanted)
+
+    return _in_child(search, (), 600, "the simulator")[1]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "why"),
+    [
+        ("dead_objects_are_erased", "resurrection:"),
+        ("buried_without_closing", "stuck:"),
+        ("buried_homes_never_ran_anything", "answers:"),
+        ("few_closers_bury", "burial:"),
+        ("final_heads_are_closed", "burial:"),
+        ("one_tombstone_buries", "burial:"),
+        ("one_witness_is_enough", "vanished:"),
+    ],
+)
+def test_the_oracles_of_burials_notice(name: str, why: str) -> None:
+    found = violation_with(MUTANTS[name].apply, map(burials_plan, range(60)), lambda found: found.startswith(why))
+    assert found.startswith(why)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "name",
+    [
+        "recalls_not_waited_for",
+        "copies_outlive_their_lease",
+        "updates_not_journalled",
+        "chains_replayed_as_new",
+        "sent_updates_folded",
+        "readers_never_wait",
+        "heartbeats_ignored",
+        "followed_leases_ignored",
+        "late_read_passes_count",
+        "step_before_the_flush",
+        "anybody_ends_a_flush",
+        "queuing_resumes_at_once",
+    ],
+)
+def test_the_oracles_of_delegations_notice(name: str) -> None:
+    """A seed in which the broken code crashes, as on its own broken journal, says nothing about the oracles."""
+    found = violation_with(
+        MUTANTS[name].apply,
+        (Plan(seed, workload="delegations") for seed in range(200)),
+        lambda found: "\n  File " not in found,
+    )
+    assert found.startswith(("stale:", "order:", "lost:", "exactly once:"))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("name", "why"), [("successors_are_new", "without having learnt"), ("one_word_renews_a_server", "has lost nothing")]
+)
+def test_the_oracles_of_disks_notice(name: str, why: str) -> None:
+    found = violation_with(MUTANTS[name].apply, (Plan(seed, malevolent=1, workload="disks") for seed in range(40)))
+    assert why in found
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "seed", "oracle"),
+    [
+        ("wishes_are_always_granted", 12, "exclusion:"),
+        ("suspends_do_not_count", 32, "exclusion:"),
+        ("commits_name_no_claim", 9, "fencing:"),
+        ("changes_under_way_are_tried_again", 3, "fencing:"),
+        ("queued_updates_have_no_guard", 3, "fencing:"),
+        ("claims_shrink_before_the_commit", 30, "stale:"),
+        ("failed_commits_cost_the_lock", 18, "loss:"),
+        ("outages_count_as_silence", 7, "loss:"),
+        ("claims_refuse_by_themselves", 47, "refusal:"),
+        ("ranges_are_handed_on_within_a_locker", 11, "starvation:"),
+        ("silent_claims_stay", 1, "liveness:"),
+        ("claims_without_number", 36, "bounds:"),
+        ("anybody_claims_any_file", 7, "rights:"),
+    ],
+)
+def test_the_oracles_of_locks_notice(name: str, seed: int, oracle: str) -> None:
+    """A change of the protocol may give the likely seed another course."""
+    found = violation_with(
+        MUTANTS[name].apply, map(locks_plan, (seed, *range(100))), lambda found: found.startswith(oracle)
+    )
+    assert found.startswith(oracle)
+
+
+def _ctimes_guard_the_queue() -> None:
+    """A queued SETATTR needs the ctime that its mount saw, which the late run of an earlier update has moved."""
+
+    def add(real: Callable[..., bool], backlog: Backlog, entry: Entry, n: int) -> bool:
+        if entry.member.method == conflicts.SETATTR and entry.before is not None:
+            argument = (msgpack.unpackb(entry.member.argument)[0], unpack_attributes(entry.before).ctime)
+            entry.member = conflicts.with_packed_argument(entry.member, pack(argument))
+        return real(backlog, entry, n)
+
+    wrap(Backlog.add, add)
+
+
+def _removals_meet_no_conflict() -> None:
+    """A queued removal or rename runs whatever others have done to the object that goes."""
+    wrap(
+        delegation_checks.is_in_conflict,
+        lambda real, member, views: not member.method.startswith("dir.") and real(member, views),
+    )
+
+
+def _a_wrong_clock_means_no_effect() -> None:
+    """The refusal of a clock is taken to speak for the earlier attempts too."""
+    wrap(update.unknown_after, lambda real, refusal: refusal if isinstance(refusal, WrongClock) else real(refusal))
+
+
+def _chains_have_no_home() -> None:
+    """A chain is remembered by the home of its first member, which may be buried."""
+    returns(lease.home_of_chains, 0)
+
+
+def _inquests_forget_wrong_clocks() -> None:
+    """An object counts as closed when more servers say so than can lie."""
+    replace(
+        ThresholdQuorums.exceeds_faulty, ThresholdQuorums.exceeds_malevolent, inside=removal_check._RemovalCheck.judge
+    )
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("breaks", "t", "kind", "detail"),
+    [
+        (_ctimes_guard_the_queue, None, "dropped:", "NOT_SYNC"),
+        (_removals_meet_no_conflict, None, "destroyed:", "acknowledged before"),
+        (_a_wrong_clock_means_no_effect, None, "untrue:", "WrongClock"),
+        (_chains_have_no_home, None, "untrue:", "may not have taken effect"),
+        (_inquests_forget_wrong_clocks, 2, "forgotten:", "removed"),
+    ],
+)
+def test_the_oracles_of_outages_notice(breaks: Callable[[], None], t: int | None, kind: str, detail: str) -> None:
+    found = violation_with(
+        breaks,
+        (outages_plan(seed, t=t) for seed in range(100)),
+        lambda found: found.startswith(kind) and detail in found,
+    )
+    assert found.startswith(kind)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("name", ["no_receipts", "lookups_have_the_last_word"])
+def test_the_oracles_of_receipts_notice(name: str) -> None:
+    found = violation_with(MUTANTS[name].apply, (Plan(seed, workload="receipts") for seed in range(30)))
+    assert found.startswith("no order explains")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "why"),
+    [
+        ("the_change_log_misses_histories", "loss:"),
+        ("updates_are_numbered_anew_at_a_move", "twice:"),
+        ("tombstones_are_no_news", "resurrection:"),
+        ("pages_are_of_any_version", "rows:"),
+        ("marks_are_not_copied", "rows:"),
+    ],
+)
+def test_the_oracles_of_resizes_notice(name: str, why: str) -> None:
+    found = violation_with(MUTANTS[name].apply, map(resizes_plan, range(100)), lambda found: found.startswith(why))
+    assert found.startswith(why)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "why"),
+    [
+        ("any_pass_proves_a_moment", "cut:"),
+        ("the_change_log_misses_histories", "loss:"),
+        ("one_server_is_believed_about_rows", "rows:"),
+        ("the_mirror_flushes_no_holder", "write-back:"),
+    ],
+)
+def test_the_oracles_of_mirrors_notice(name: str, why: str) -> None:
+    found = violation_with(MUTANTS[name].apply, map(mirrors_plan, range(100)), lambda found: found.startswith(why))
+    assert found.startswith(why)

@@ -1,0 +1,176 @@
+"""The figures in the README and the docs are those of the committed results."""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from qunfs.bench.harness.result_format import document, save
+from qunfs.bench.report.attack_table import WORKS
+from qunfs.bench.system import processes_of
+from qunfs.host import mounts
+from tests.support.bench_results import record
+from tests.support.programs import needs_fuse
+
+ROOT = Path(__file__).parents[2]
+
+
+def script(name, *words):
+    command = [sys.executable, ROOT / "scripts" / name, *words]
+    return subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
+
+
+def checkout(top, *blocks):
+    (top / "docs/reference").mkdir(parents=True)
+    (top / "docs/reference/performance.md").write_text("prose\n")
+    (top / "README.md").write_text("".join(f"prose\n<!-- figures: {name} -->\nold\n<!-- end -->\n" for name in blocks))
+    return top
+
+
+def test_the_pages_agree_with_the_results():
+    ended = script("build-figures", "--check")
+    assert ended.returncode == 0, ended.stderr
+
+
+@pytest.mark.parametrize("page", ["README.md", "docs/reference/performance.md"])
+def test_no_figure_is_written_by_hand(page):
+    prose = re.sub(r"<!-- figures: .*?<!-- end -->", "", (ROOT / page).read_text(), flags=re.DOTALL)
+    assert re.findall(r"\d ?(?:%|/s|(?:[mµ]?s|[KMG]i?B|bytes|times|x)\b)", prose) == []
+
+
+@pytest.mark.full
+def test_the_worst_attack_counts_and_figures_without_results_go(tmp_path):
+    def beside(variant, attackers, share):
+        same = {"variant": variant, "attackers": attackers, "goodput_share": share, "ops_per_s": 100 * share}
+        return [record("attack", 1) | same | {"work": work, "repeat": 1, "seconds": 1} for work in WORKS]
+
+    runs = [*beside("none", 0, 1), *beside("barriers", 1, 0.7), *beside("copies", 1, 0.4), *beside("fickle", 1, 0.9)]
+    save(document("attack", runs), tmp_path / "attack.json")
+    top = checkout(tmp_path / "top", "attack", "room")
+    ended = script("build-figures", tmp_path, "--root", top)
+    assert (ended.returncode, "there is no room.json" in ended.stderr) == (0, True)
+    page = (top / "README.md").read_text()
+    assert "| 1 client, `b=1` | 0.40 | 0.40 | 0.40 |\n| 1 server, `b=1` | 0.90 | 0.90 | 0.90 |\n" in page
+    assert "\nold\n" not in page
+
+
+def test_an_attack_counts_by_its_median_and_the_worst_round_is_named(tmp_path):
+    def beside(variant, *shares):
+        same = {"variant": variant, "attackers": 1, "goodput_share": sorted(shares)[1], "repeat": 3}
+        runs = [{"goodput_share": share} for share in shares]
+        return [record("attack", **same, work=work, runs=runs) for work in WORKS]
+
+    runs = [*beside("fickle", 0.5, 0.5, 0.5), *beside("newer-barriers", 0.25, 0.6, 0.7)]
+    save(document("attack", runs), tmp_path / "attack.json")
+    top = checkout(tmp_path / "top", "attack")
+    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    page = (top / "README.md").read_text()
+    assert "| 1 server, `b=1` | 0.50 | 0.50 | 0.50 |" in page
+    assert "The worst single round left 0.25, with `newer-barriers`." in page
+
+
+@pytest.mark.full
+def test_figures_are_written_without_further_rivals_and_a_changed_one_is_noticed(tmp_path):
+    def one(variant, seconds, **more):
+        size = {"durability": "sync", "repeat": 5, "entries": 10, "files": 1, "transactions": 10}
+        parts = [{"operation": "untar", "seconds": seconds}]
+        return record("work", None) | size | {"variant": variant, "parts": parts, **more}
+
+    ours = one("fuse, writeback", 2, b=1, contents="replicated", share_of_glusterfs=3, share_of_mine=4, disturbed=True)
+    save(document("work", [ours, one("glusterfs", 6, rival=True), one("mine", 8, rival=True)]), tmp_path / "work.json")
+    top = checkout(tmp_path / "top", "summary", "work")
+    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    page = (top / "README.md").read_text()
+    assert "| qunfs, replicated contents, `-o writeback` \\* | 3.00 |\n" in page
+    assert "| qunfs, replicated contents, `-o writeback` \\* | 2.00 |\n| GlusterFS, three copies | 6.00 |\n" in page
+    assert "mine" not in page + json.dumps(json.loads((top / "docs/figures/work.json").read_text())["results"])
+    assert script("build-figures", "--check", "--root", top).returncode == 0
+    (top / "README.md").write_text(page.replace("3.00", "3.50"))
+    assert "README.md differs" in script("build-figures", "--check", "--root", top).stderr
+
+
+@pytest.mark.parametrize("disturbed", [None, "fuse", "glusterfs", "passthrough", "directory"])
+def test_the_summary_is_marked_where_either_side_of_a_ratio_was_disturbed(tmp_path, disturbed):
+    def one(variant, b=None, **more):
+        return record("work", b, variant=variant, durability="sync", disturbed=variant == disturbed, **more)
+
+    ours = one("fuse", 1, contents="local", share_of_glusterfs=1, share_of_passthrough=1)
+    save(document("work", [ours, *map(one, ("glusterfs", "passthrough", "directory"))]), tmp_path / "work.json")
+    top = checkout(tmp_path / "top", "summary")
+    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    page = (top / "README.md").read_text()
+    marked = {"fuse": "qunfs, defaults", "glusterfs": "speed, GlusterFS = 1", "passthrough": "speed, passthrough = 1"}
+    assert re.findall(r"\| ([^|]*) \\\*", page) == [name for variant, name in marked.items() if variant == disturbed]
+    assert ("Other programs" in page) == (disturbed in marked)
+
+
+def test_attacks_are_marked_when_the_run_without_attackers_was_disturbed(tmp_path):
+    runs = [
+        record("attack", variant=variant, work=work, attackers=count, goodput_share=1, disturbed=not count)
+        for variant, count in (("none", 0), ("barriers", 1))
+        for work in WORKS
+    ]
+    save(document("attack", runs), tmp_path / "attack.json")
+    top = checkout(tmp_path / "top", "attack")
+    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    assert "| 1 client, `b=1` \\* |" in (top / "README.md").read_text()
+
+
+@pytest.mark.parametrize("disturbed", [True, False])
+def test_the_plot_is_drawn_from_the_kept_results_and_says_if_they_were_disturbed(tmp_path, disturbed):
+    top = checkout(tmp_path, "plot")
+    (kept := top / "docs/figures").mkdir()
+    save(document("levels", [record("counter", 0, disturbed=disturbed), record("counter", 1)]), kept / "levels.json")
+    assert script("build-figures", "--root", top).returncode == 0
+    assert ("Other programs" in (top / "README.md").read_text()) == disturbed
+    assert ("disturbed" in (kept / "levels.svg").read_text()) == disturbed
+
+
+def test_reading_is_shown_against_both_peers_with_the_stale_opens_that_were_counted(tmp_path):
+    def one(variant, b, stale, **more):
+        size = {"delay_ms": 20, "entries": 10, "opens": 20, "durability": "sync", "contents": "replicated"}
+        found = {"mount_cpu_s": 4, "open_round_trips": 1.04, "open_round_trips_max": 5, "stale_opens": stale[1]}
+        found["runs"] = [{"stale_opens": count} for count in stale]
+        parts = [{"operation": "grep", "seconds": 3}]
+        return record("reading", b, variant=variant, parts=parts, **size, **found, **more)
+
+    made = [
+        one("fuse", 1, (0, 0, 5), share_of_glusterfs=0.5, share_of_moosefs=0.8),
+        one("fuse, nocto", 1, (19, 19, 19), share_of_glusterfs=1.5, share_of_moosefs=2),
+        one("glusterfs", None, (16, 17, 19), rival=True),
+        one("moosefs", None, (0, 0, 0), rival=True, share_of_glusterfs=0.6),
+    ]
+    for part in ("reading", "far"):
+        save(document("work", made), tmp_path / f"{part}.json")
+    top = checkout(tmp_path / "top", "reading_summary", "promises", "far", "opens")
+    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    page = (top / "README.md").read_text()
+    assert "| qunfs, replicated contents | 0.50 | 0.80 |\n" in page
+    assert "stale data in 52 of 60 opens" in page
+    assert "qunfs at its defaults did so in 5 of 60, and with `-o nocto` in 57 of 60." in page
+    assert "copies | 3.00 | 1.00 | 4.00 |\n| MooseFS, three copies | 3.00 | 0.60 | 4.00 |\n" in page
+    assert "| GlusterFS, three copies | 1.0 | 5.0 | 52 of 60 |\n" in page
+
+
+@pytest.mark.long
+@needs_fuse
+@pytest.mark.skipif(
+    os.geteuid() != 0 or not all(map(shutil.which, ("glusterd", "mfsmaster", "mfschunkserver", "mfsmount"))),
+    reason="needs root, GlusterFS and MooseFS",
+)
+def test_a_run_beside_glusterfs_leaves_only_its_results(tmp_path):
+    (place := tmp_path / "place").mkdir()
+    size = ("--rounds=1", "--attempts=1", "--entries=10", "--files=10", "--transactions=10")
+    ended = script("measure-figures", tmp_path / "out", "--parts=work,reading", *size, "--in", place)
+    assert ended.returncode == 0, ended.stderr
+    assert (list(place.iterdir()), processes_of(place), mounts.mounted_below(place)) == ([], [], [])
+    top = checkout(tmp_path / "top", "machine", "summary", "work", "reading", "promises")
+    assert script("build-figures", tmp_path / "out", "--root", top).returncode == 0
+    page = (top / "README.md").read_text()
+    assert (page.count("| GlusterFS, three copies"), page.count("| MooseFS, three copies")) == (2, 2)
+    assert "| qunfs, no fsync" in page

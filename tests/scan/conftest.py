@@ -1,0 +1,3 @@
+from tests.support.damage import bench, tree
+
+__all__ = ["bench", "tree"]

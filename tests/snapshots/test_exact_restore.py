@@ -1,0 +1,172 @@
+"""``snapshot restore --exact`` makes a path what it was, and keeps what it replaces."""
+
+import itertools
+
+import pytest
+
+from qunfs.driver.client import QuClient
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import RENAME_EXCHANGE, sattr3
+from qunfs.objects.ids import ROOT
+from qunfs.scan.walk import SUPERUSER
+from tests.snapshots.trees import add_link, below, ransom, without_kept
+from tests.support.snapshot_cluster import SnapshotCluster, destroy, remove_all
+from tests.support.upkeep_cluster import User
+
+pytestmark = pytest.mark.full
+
+
+def exact(site: SnapshotCluster, path: str, *more: str) -> dict:
+    return site.json("snapshot restore", "latest", path, "--exact", *more)
+
+
+def test_a_directory_is_swapped_once_and_the_replaced_one_is_kept(small: SnapshotCluster) -> None:
+    before, _ = small.planted(), small.take()
+    small.do(ransom)
+    small.do(add_link, b"note", b"newer")
+    damaged = small.live()
+    assert exact(small, "/d", "--dry-run")["plan"] == {
+        "replace": ["/d/", "/d/large", r"/d/\udcff\n/link"],
+        "remove": ["/d/newer"],
+        "restore": ["/d/soft"],
+    }
+    assert small.live() == damaged
+    kept, after = exact(small, "/d")["kept"], small.live()
+    assert without_kept(after) == before | {"/note": after["/note"]}
+    assert below(after, kept) == below(damaged, "/d")
+    assert (exact(small, "/d")["kept"], small.live()) == (None, after)
+    small.text("fsck")
+
+
+def test_the_roots_entries_are_kept_where_only_its_owner_can_look(small: SnapshotCluster) -> None:
+    before, _ = small.planted(), small.take()
+    small.do(ransom)
+    small.do(lambda user: user.service.setxattr(SUPERUSER, ROOT, b"user.newer", b""))
+    damaged = small.live()
+    kept, after = exact(small, "/")["kept"], small.live()
+    assert without_kept(after) == before
+    assert below(after, kept) | {"": None} == below(damaged, "") | {"": None}
+    assert after[kept][2:4] == (0o700, before[""][3])
+    assert (exact(small, "/")["kept"], small.live()) == (None, after)
+    small.text("fsck")
+
+
+def test_an_intruder_keeps_nothing_by_owning_the_root_or_imitating_kept_names(small: SnapshotCluster) -> None:
+    async def intrude(user: User) -> None:
+        await user.write(b".replaced-file", b"backdoor")
+        await user.service.mkdir(SUPERUSER, ROOT, b".replaced-open", sattr3(mode=0o755))
+        await user.service.mkdir(SUPERUSER, ROOT, b".replaced-own", sattr3(mode=0o700, uid=666))
+        await user.service.setattr(SUPERUSER, ROOT, sattr3(uid=666))
+
+    small.take()
+    small.do(intrude)
+    kept = exact(small, "/")["kept"]
+    assert list(small.do(User.names)) == [kept[1:].encode()]
+    assert small.live()[kept][2:4] == (0o700, 0)
+
+
+def test_a_relative_path_in_a_removed_directory_is_refused(small: SnapshotCluster, tmp_path, monkeypatch) -> None:
+    small.take()
+    (gone := tmp_path / "gone").mkdir()
+    monkeypatch.chdir(gone)
+    gone.rmdir()
+    assert "beginning with /" in small.text("snapshot restore", "latest", "d", "--exact", code=1)
+
+
+@pytest.mark.parametrize("name", [b"d", b"f" * 255], ids=["directory", "file"])
+def test_whatever_has_the_name_now_is_replaced(small: SnapshotCluster, name: bytes) -> None:
+    small.do(User.write, b"f" * 255, b"old")
+    before, _, path = small.planted(), small.take(), f"/{name.decode()}"
+    for make in (
+        remove_all,
+        lambda user: user.write(name, b"new"),
+        lambda user: user.service.mkdir(SUPERUSER, ROOT, name, sattr3()),
+        lambda user: user.service.symlink(SUPERUSER, ROOT, name, sattr3(), b"/"),
+    ):
+        small.do(remove_all)
+        small.do(make)
+        there, kept, after = small.live(), exact(small, path)["kept"], small.live()
+        assert below(after, path) == below(before, path)
+        assert (below(after, kept) if kept else {}) == below(there, path)
+
+
+def test_hard_links_out_of_the_tree_hold_unless_the_file_has_changed(small: SnapshotCluster) -> None:
+    small.planted()
+    for name in (b"same", b"changed"):
+        small.do(add_link, name, name)
+    small.take()
+    small.do(User.write, b"changed", b"newer")
+    assert exact(small, "/d")["unlinked"] == ["/d/changed"]
+    after = small.live()
+    assert "/same" in after["/d/same"][-1]
+    assert (after["/changed"][0], after["/d/changed"][0]) == (b"newer", b"")
+
+
+def test_refusals_change_nothing(small: SnapshotCluster) -> None:
+    small.do(User.write, b"f", b"lost")
+    assert small.do(destroy)
+    small.take(code=4)
+    small.do(User.write, b"f", b"good")
+    before, words = small.live(), ("snapshot restore", "latest", "--exact")
+    assert "/f: the snapshot lacks its contents" in small.text(*words, "/", code=1)
+    assert "needs a new path" in small.text(*words, "/f", "--to", "/", code=1)
+    assert "has no /g" in small.text(*words, "/g", code=1)
+    assert "only one" in small.text(*words, "/", "--overwrite", code=2)
+    assert small.live() == before
+
+
+def test_a_failed_swap_leaves_only_a_draft_which_nobody_may_add_to(small: SnapshotCluster, monkeypatch) -> None:
+    async def moved_away(self, *arguments, rename=MetadataService.rename):
+        if arguments[-1] == RENAME_EXCHANGE:
+            await rename(self, SUPERUSER, ROOT, b"d", ROOT, b"moved")
+        return await rename(self, *arguments)
+
+    small.planted()
+    small.take()
+    small.do(ransom)
+    monkeypatch.setattr(MetadataService, "rename", moved_away)
+    assert "run this again" in small.text("snapshot restore", "latest", "/d", "--exact", code=1)
+    (draft,) = set(small.do(User.names)) - {b"moved", b"note"}
+    where = small.do(User.attributes, draft).fileid
+    small.do(lambda user: user.service.mkdir(SUPERUSER, where, b"added", sattr3()))
+    assert "move it away" in small.text("snapshot restore", "latest", "/d", "--exact", code=1)
+
+
+@pytest.mark.long(cases=["every-update"])
+@pytest.mark.parametrize("step", [(MetadataService, "rename"), (QuClient, "update")], ids=["renames", "every-update"])
+def test_an_interrupted_restore_loses_nothing_and_can_be_repeated(
+    small: SnapshotCluster, monkeypatch, step: tuple
+) -> None:
+    async def fill(user: User, name: bytes) -> None:
+        await remove_all(user)
+        top = (await user.service.mkdir(SUPERUSER, ROOT, b"d", sattr3(mode=0o755))).obj
+        await user.write(name, name)
+        await add_link(user, name, b"link")
+        await user.service.rename(SUPERUSER, ROOT, name, top, name)
+
+    async def until_killed(*arguments, real=getattr(*step)):  # noqa: B008
+        nonlocal left
+        if (left := left - 1) < 0:
+            raise OSError(5, "killed")
+        return await real(*arguments)
+
+    small.do(fill, b"old")
+    before, _ = small.live(), small.take()
+    for path in ("/d", "/"):
+        for allowed in itertools.count():
+            small.do(fill, b"new")
+            newer, left = below(small.live(), "/d"), allowed
+            with monkeypatch.context() as patch:
+                patch.setattr(*step, until_killed)
+                try:
+                    exact(small, path)
+                except AssertionError:
+                    assert left < 0
+            assert below(small.live(), "/d") in [newer, below(before, "/d"), *[{}] * (path == "/")]
+            exact(small, path)
+            after = small.live()
+            assert without_kept(after) == before
+            assert newer in [below(after, top) for top in after]
+            if left >= 0:
+                break
+        assert allowed >= 4

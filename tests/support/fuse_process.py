@@ -1,0 +1,72 @@
+"""The process behind a mount of the tests: ``python -m tests.support.fuse_process MOUNTPOINT CONTENTS [SOCKET] [OPTION=VALUE]``.
+
+Writes "ready" when mounted.  Without a socket the namespace is in the process.  SIGTERM cancels, as Ctrl-C would.
+With ``frozen=1`` the clock of the mount's caches all but stands still.  ``clock=FILE`` then lets a test advance
+it: the size of that file is the time in seconds.
+"""
+
+import logging
+import os
+import random
+import signal
+import sys
+from itertools import count
+from pathlib import Path
+
+import trio
+
+from qunfs.base.garbage_collection import collect_rarely
+from qunfs.fuse_client.mount import MountOptions, serve
+from qunfs.nfs.service import MetadataService
+from qunfs.protocol.model.errors import LocalError
+from qunfs.vfs.inodes import Inodes
+from tests.support.served_namespace import SERVERS, RemoteQu, new_core
+
+
+async def _cancel_on_signal(scope: trio.CancelScope) -> None:
+    with trio.open_signal_receiver(signal.SIGTERM) as signals:
+        async for _ in signals:
+            scope.cancel()
+
+
+async def _run(mountpoint: Path, contents: Path, path: str | None, options: MountOptions) -> None:
+    async with trio.open_nursery() as connection:
+        if path is None:
+            core = new_core(os.geteuid(), os.getegid())
+        else:
+            core = RemoteQu(await trio.open_unix_socket(path))
+            connection.start_soon(core.receive)
+        service = MetadataService(core, SERVERS, random.SystemRandom().getrandbits)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_cancel_on_signal, nursery.cancel_scope)
+            await serve(service, mountpoint, contents, options, lambda: print("ready", flush=True))
+            nursery.cancel_scope.cancel()
+        connection.cancel_scope.cancel()
+
+
+def main() -> int:
+    mountpoint, contents, *rest = sys.argv[1:]
+    path = next((word for word in rest if "=" not in word), None)
+    given = dict(word.split("=") for word in rest if "=" in word)
+    options = {name: value if name in ("subdir", "clock") else float(value) for name, value in given.items()}
+    if options.pop("noatime", False):
+        options["flags"] = frozenset({"noatime"})
+    if options.pop("frozen", False):
+        ticks, clock = count(0.0, 1e-9), Path(options.pop("clock", "/dev/null"))
+        Inodes.__init__.__defaults__ = (lambda: clock.stat().st_size + next(ticks), *Inodes.__init__.__defaults__[1:])
+    logging.basicConfig(level=logging.INFO)
+    collect_rarely()
+    status = 0
+    try:
+        trio.run(_run, Path(mountpoint), Path(contents), path, MountOptions(**options))
+    except* LocalError as group:
+        error = group
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+        print(error, file=sys.stderr)
+        status = 1
+    return status
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,315 @@
+"""A program on one mount: ``python -m tests.system.checker.worker TASK FOLDER MOUNT SEED HISTORY [syncs]``.
+
+It works until its input ends, or its mount does.  It imports nothing of qunfs.  It *syncs* on a mount that
+writes back and is about to be killed, cut off or refused its blocks: only fsync makes a change count then.
+"""
+
+import contextlib
+import ctypes
+import errno
+import fcntl
+import hashlib
+import json
+import os
+import select
+import struct
+import sys
+import time
+from itertools import count
+from pathlib import Path
+from random import Random
+
+from tests.system.checker.records import parse, record
+
+LOGS = ("log", "rotated")
+SLOTS = ("slots.0", "slots.1")
+"""Counters in one page of one file, each under a lock of its range."""
+COUNTERS = ("ledger", "guarded", *SLOTS)
+"""The ledger is also shortened, extended and patched.  The guarded one is replaced, under the lock of another file."""
+CHOICES = (
+    *[("append", log) for log in LOGS] * 3,
+    *[("read", log) for log in LOGS],
+    ("empty", "rotated"),
+    *[("count", counter) for counter in (*COUNTERS, "ledger")],
+    *[("look", counter) for counter in ("ledger", "guarded", SLOTS[0])],
+    *[("save", "conf"), ("load", "conf"), ("claim", "jobs"), ("probe", "shape")] * 2,
+    ("swap", "shape"),
+)
+READS = tuple(choice for choice in CHOICES if choice[0] in ("read", "load", "probe"))
+AUDIT = (
+    *[("read", log) for log in LOGS],
+    *[("look", counter) for counter in COUNTERS],
+    ("load", "conf"),
+    ("tally", "jobs"),
+    ("probe", "shape"),
+)
+SIZES = (1, 30, 30, 900, 4096, 9000, 70_000)
+LEDGER_BYTES = (300, 20_000, 20_000, 600_000)
+HEAD_BYTES, PAGE_BYTES = 32, 4096
+ORIGIN = "origin"
+FILE, DIRECTORY = "file", "directory"
+AT_FDCWD, RENAME_EXCHANGE = -100, 2
+BELIEF_S = 0.055
+"""For so long after a late change has arrived, other mounts may go by a directory's old name or a name's old type."""
+DEAD = ("ENOTCONN", "ECONNABORTED")
+
+
+def head(number, name):
+    return f"{number} {name}".encode().ljust(HEAD_BYTES)
+
+
+def state(data):
+    return f"{data[:HEAD_BYTES].decode(errors='replace').strip()} {len(data)} {hashlib.sha256(data).hexdigest()[:12]}"
+
+
+def read_all(fd):
+    data = b""
+    while more := os.pread(fd, 1 << 20, len(data)):
+        data += more
+    return data
+
+
+def contents(name):
+    with opened(name, os.O_RDONLY) as fd:
+        return read_all(fd)
+
+
+@contextlib.contextmanager
+def opened(name, flags):
+    fd = os.open(name, flags, 0o644)
+    try:
+        yield fd
+    finally:
+        os.close(fd)
+
+
+def sync_names():
+    with opened(".", os.O_RDONLY) as fd:
+        os.fsync(fd)
+
+
+def exchange(one, other):
+    if ctypes.CDLL(None, use_errno=True).renameat2(AT_FDCWD, one.encode(), AT_FDCWD, other.encode(), RENAME_EXCHANGE):
+        raise OSError(ctypes.get_errno(), "renameat2")
+
+
+def lock_description(fd, how, length, start):
+    kind = {fcntl.LOCK_SH: fcntl.F_RDLCK, fcntl.LOCK_EX: fcntl.F_WRLCK, fcntl.LOCK_UN: fcntl.F_UNLCK}[how]
+    fcntl.fcntl(fd, fcntl.F_OFD_SETLKW, struct.pack("hhqqi4x", kind, os.SEEK_SET, start, length, 0))
+
+
+class Worker:
+    def __init__(self, mount, seed, history, syncs):
+        self._mount, self._seed, self._history, self._syncs = mount, seed, history, syncs
+        self._out = os.open(history, os.O_WRONLY | os.O_APPEND)
+        self._numbers, self._kept, self._jobs = count(), {}, []
+
+    def call(self, kind, target, *arguments):
+        """Its error, if any.  Each call has dice of its own, so an error changes no later call."""
+        self._name = f"{self._history.name}.{next(self._numbers)}"
+        self._dice, error = Random(f"{self._seed} {self._name}"), None
+        self._tell(mount=self._mount, kind=kind, target=target, began=time.monotonic())
+        try:
+            getattr(self, kind)(target, *arguments)
+        except OSError as failure:
+            error = errno.errorcode[failure.errno]
+            while self._kept:  # which ends their locks
+                with contextlib.suppress(OSError):
+                    os.close(self._kept.popitem()[1])
+        self._tell(ended=time.monotonic(), error=error)
+        return error
+
+    def _tell(self, **fields):
+        os.write(self._out, json.dumps({"name": self._name, **fields}).encode() + b"\n")
+
+    @contextlib.contextmanager
+    def _descriptor(self, name, flags, keeps):
+        if not keeps:
+            with opened(name, flags) as fd:
+                yield fd
+            return
+        if name not in self._kept:
+            self._kept[name] = os.open(name, flags)
+        yield self._kept[name]
+
+    def _write(self, fd, data):
+        try:
+            while data:
+                data = data[os.write(fd, data) :]
+        except OSError as error:
+            self._tell(refused=error.errno == errno.EDQUOT)
+            raise
+
+    def _linger(self):
+        time.sleep(self._dice.choice([0, 0, 0.01, 0.05]))
+
+    # --- logs ---------------------------------------------------------------------------------------------------------
+
+    def append(self, log):
+        keeps = self._dice.random() < 0.5
+        with self._descriptor(log, os.O_WRONLY | os.O_APPEND, keeps) as fd:
+            self._write(fd, record(self._name, self._dice.choice(SIZES)))
+            self._linger()
+            if keeps:
+                os.fsync(fd)
+        if self._syncs and not keeps:
+            self._linger()
+            sync_names()
+
+    def empty(self, log):
+        if self._dice.random() < 0.5:
+            os.truncate(log, 0)
+        else:
+            os.close(os.open(log, os.O_WRONLY | os.O_TRUNC))
+        if self._syncs:
+            sync_names()
+
+    def read(self, name):
+        records, rest = parse(contents(name))
+        self._tell(records=records, rest=rest)
+
+    # --- renames ------------------------------------------------------------------------------------------------------
+
+    load = read
+
+    def save(self, name):
+        self._replace(name, record(self._name, self._dice.choice(SIZES)))
+        if self._syncs:
+            sync_names()
+
+    def _replace(self, name, data):
+        """As a shell does it, which never hears what close says."""
+        fd = os.open(temporary := f"new-{self._name}", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
+        try:
+            self._write(fd, data)
+        finally:
+            with contextlib.suppress(OSError):
+                os.close(fd)
+        os.rename(temporary, name)
+
+    def claim(self, jobs):
+        """Post a job.  Then race for the first one of the last listing and of a new one, as all programs do."""
+        os.close(os.open(f"{jobs}/{self._name}", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644))
+        earlier, self._jobs = self._jobs[:1], sorted(os.listdir(jobs))
+        tried, won = list(dict.fromkeys(earlier + self._jobs[:1])), []
+        self._tell(tried=tried)
+        self._linger()
+        for job in tried:
+            with contextlib.suppress(FileNotFoundError):
+                os.rename(f"{jobs}/{job}", f"taken/{job}")
+                won.append(job)
+        self._jobs = [job for job in self._jobs if job not in tried]
+        if self._syncs:
+            sync_names()
+        self._tell(records=won)
+
+    def tally(self, jobs):
+        self._tell(records=os.listdir("taken"), tried=os.listdir(jobs))
+
+    def swap(self, name):
+        """Exchange what has the name for a new file, or for a new directory with a file in it."""
+        kind, spare = self._dice.choice([FILE, DIRECTORY]), f"spare-{self._name}"
+        self._tell(found=kind)
+        if kind == DIRECTORY:
+            os.mkdir(spare)
+        with opened(spare if kind == FILE else f"{spare}/inner", os.O_WRONLY | os.O_CREAT | os.O_EXCL) as fd:
+            self._write(fd, record(self._name, 30))
+        exchange(spare, name)
+        if self._syncs:
+            sync_names()
+            time.sleep(BELIEF_S)
+
+    def probe(self, name):
+        """Read the name as a file or as a directory.  If it is the other, the kernel alone says so."""
+        kind = self._dice.choice([FILE, DIRECTORY])
+        try:
+            with opened(name if kind == FILE else f"{name}/inner", os.O_RDWR) as fd:
+                records, rest = parse(read_all(fd))
+            self._tell(found=kind, records=records, rest=rest or ("" if records else "nothing"))
+        except (IsADirectoryError, NotADirectoryError) as error:
+            self._tell(found=DIRECTORY if isinstance(error, IsADirectoryError) else FILE)
+
+    # --- counters -----------------------------------------------------------------------------------------------------
+
+    @contextlib.contextmanager
+    def _locked(self, counter, how):
+        """The locked descriptor, where the counter begins, and its bytes."""
+        name, _, slot = counter.partition(".")
+        start, keeps = HEAD_BYTES * int(slot or 0), self._dice.random() < 0.7
+        take = self._dice.choice([fcntl.lockf, lock_description]) if slot else fcntl.flock
+        span = (HEAD_BYTES, start) if slot else ()
+        with self._descriptor("guard" if counter == "guarded" else name, os.O_RDWR, keeps) as fd:
+            take(fd, how, *span)
+            data = os.pread(fd, *span) if slot else contents(name) if counter == "guarded" else read_all(fd)
+            self._tell(found=state(data))
+            yield fd, start, data
+            if keeps or self._dice.random() < 0.5:
+                take(fd, fcntl.LOCK_UN, *span)
+
+    def look(self, counter):
+        with self._locked(counter, fcntl.LOCK_SH):
+            pass
+
+    def count(self, counter):
+        with self._locked(counter, fcntl.LOCK_EX) as (fd, start, data):
+            number = data.partition(b" ")[0]
+            new = head(int(number) + 1 if number.isdigit() else 0, self._name)
+            states = [new + data[HEAD_BYTES:]]
+            self._tell(leaves=[state(states[0])])
+            self._linger()
+            if counter == "guarded":
+                self._replace(counter, new)
+            else:
+                os.pwrite(fd, new, start)
+            if counter == "ledger":
+                self._reshape(fd, states)
+            self._linger()
+        if counter == "guarded" and self._syncs:
+            sync_names()
+
+    def _reshape(self, fd, states):
+        """No write crosses the end of a page, where the kernel may cut it in two."""
+        for _ in range(self._dice.randrange(4)):
+            at, truncates = self._dice.randrange(HEAD_BYTES, self._dice.choice(LEDGER_BYTES)), self._dice.random() < 0.5
+            patch = self._dice.randbytes(PAGE_BYTES - at % PAGE_BYTES)
+            before = states[-1][:at].ljust(at, b"\0")
+            states.append(before if truncates else before + patch + states[-1][at + len(patch) :])
+            self._tell(leaves=list(map(state, states)))
+            if truncates:
+                os.ftruncate(fd, at)
+            else:
+                os.pwrite(fd, patch, at)
+
+
+def furnish(folder):
+    folder.mkdir()
+    os.chdir(folder)
+    first = head(0, ORIGIN)
+    files = {"ledger": first, "guarded": first, "slots": first * len(SLOTS), "conf": record(ORIGIN, 1)}
+    files["shape"] = record(ORIGIN, 1)
+    for name in ("jobs", "taken"):
+        os.mkdir(name)
+    for name in (*LOGS, "guard", *files):
+        Path(name).write_bytes(files.get(name, b""))
+
+
+def main(task, folder, mount, seed, history, options=""):
+    if task == "furnish":
+        return furnish(Path(folder))
+    os.chdir(folder)
+    worker, dice = Worker(int(mount), seed, Path(history), "syncs" in options), Random(seed + Path(history).name)
+    if task == "audit":
+        for choice in AUDIT:
+            worker.call(*choice)
+        return None
+    choices = READS if task == "read" else CHOICES
+    while True:
+        for choice in dice.sample(choices, len(choices)):
+            if select.select([sys.stdin], [], [], 0)[0] or (error := worker.call(*choice)) in DEAD:
+                return None
+            if error:
+                time.sleep(0.05)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

@@ -1,0 +1,108 @@
+"""However a program appends, and whether or not /proc shows it, what one call reports lies in one piece."""
+
+import ctypes
+import mmap
+import os
+import re
+import struct
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from qunfs.fuse_client.binding.session import HIDE_CALLERS
+from tests.support.replicated_cluster import PATIENCE_S, opened, running
+
+pytestmark = pytest.mark.long
+
+
+LENGTH = 72 << 20
+"""A mount does not hold so much of one file."""
+APPEND = os.O_WRONLY | os.O_APPEND
+IO_URING_SETUP, IO_URING_ENTER, SQES_AT, OP_WRITE = 425, 426, 0x1000_0000, 23
+
+WRITES_WITH_32_BITS = f"""
+.lcomm bytes, {LENGTH}
+.globl _start
+_start:
+    mov $bytes, %edi; mov ${LENGTH}, %ecx; mov $0x41, %al; rep stosb
+    mov $4, %eax; mov $1, %ebx; mov $bytes, %ecx; mov ${LENGTH}, %edx; int $0x80
+    push %eax; mov $4, %eax; mov $2, %ebx; mov %esp, %ecx; mov $4, %edx; int $0x80
+    mov $1, %eax; xor %ebx, %ebx; int $0x80
+"""
+
+
+@pytest.fixture(scope="module", params=["seen", "hidden"])
+def tops(request):
+    with running(0) as machines, pytest.MonkeyPatch.context() as patch:
+        patch.setenv(HIDE_CALLERS, "1" * (request.param == "hidden"))
+        yield [machines.mount(client) for client in range(2)]
+
+
+def letters():
+    buffer = mmap.mmap(-1, LENGTH)
+    buffer.write(b"A" * LENGTH)
+    return buffer
+
+
+def by_write(path, _, flags=APPEND):
+    with opened(path, flags) as fd:
+        return os.write(fd, letters())
+
+
+def through_the_pages(path, folder):
+    return by_write(path, folder, os.O_RDWR | os.O_APPEND)
+
+
+def with_o_direct(path, folder):
+    return by_write(path, folder, os.O_RDWR | os.O_APPEND | os.O_DIRECT)
+
+
+def with_32_bits(path, folder):
+    command = ["gcc", "-m32", "-static", "-nostdlib", "-x", "assembler", "-o", folder / "program", "-"]
+    if subprocess.run(command, input=WRITES_WITH_32_BITS.encode(), capture_output=True).returncode:
+        pytest.skip("needs a compiler for 32-bit x86")
+    with opened(path, APPEND) as fd:
+        done = subprocess.run([folder / "program"], stdout=fd, stderr=subprocess.PIPE, timeout=PATIENCE_S, check=True)
+    return struct.unpack("i", done.stderr)[0]
+
+
+def by_io_uring(path, _):
+    """Submit one write to a ring with one entry.  The offsets are those in ``struct io_uring_params``."""
+    syscall, params, buffer = ctypes.CDLL(None).syscall, ctypes.create_string_buffer(120), letters()
+    ring = syscall(IO_URING_SETUP, 1, params)
+    if ring < 0:
+        pytest.skip("needs io_uring")
+    (tail,), (completions,) = struct.unpack_from("I", params, 44), struct.unpack_from("I", params, 100)
+    try:
+        with opened(path, APPEND) as fd, mmap.mmap(ring, 512) as rings, mmap.mmap(ring, 64, offset=SQES_AT) as entry:
+            address = ctypes.addressof(ctypes.c_char.from_buffer(buffer))
+            struct.pack_into("BxxxiqQI", entry, 0, OP_WRITE, fd, -1, address, LENGTH)
+            struct.pack_into("I", rings, tail, 1)
+            assert syscall(IO_URING_ENTER, ring, 1, 1, 1, None, None) == 1
+            return struct.unpack_from("i", rings, completions + 8)[0]
+    finally:
+        os.close(ring)
+
+
+@pytest.mark.full(cases=["hidden-by_write", "seen-by_io_uring"])
+@pytest.mark.parametrize("append", [by_write, through_the_pages, with_o_direct, with_32_bits, by_io_uring])
+def test_a_long_append_has_written_what_it_reports(tops, tmp_path, append):
+    here, there = (top / append.__name__ for top in tops)
+    here.touch()
+    stop = threading.Event()
+
+    def add_lines():
+        while not stop.wait(0.02):
+            with opened(there, APPEND) as fd:
+                os.write(fd, b"line\n")
+
+    with ThreadPoolExecutor(1) as pool:
+        lines = pool.submit(add_lines)
+        try:
+            count = append(here, tmp_path)
+        finally:
+            stop.set()
+        lines.result()
+    assert [len(piece) for piece in re.findall(b"A+", there.read_bytes())] == [count]

@@ -1,0 +1,243 @@
+"""The kernel's pages on real mounts with default options: valid ones stay, and no others are read."""
+
+import ctypes
+import errno
+import fcntl
+import mmap
+import os
+import time
+
+import pytest
+
+from qunfs.cluster.config_updates import set_quota
+from qunfs.fuse_client.binding.session import HIDE_CALLERS
+from qunfs.vfs.range_operations import FallocateMode
+from tests.support.programs import eventually
+from tests.support.replicated_cluster import opened, running
+from tests.support.syscalls import refused
+
+pytestmark = pytest.mark.full
+
+
+PAGE, PAGES = mmap.PAGESIZE, 64
+OLD = b"o" * (PAGES * PAGE - 100)
+LIBC = ctypes.CDLL(None, use_errno=True)
+
+
+@pytest.fixture(scope="module")
+def machines():
+    with running(0) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def tops(machines):
+    return machines.mount(0), machines.mount(1)
+
+
+@pytest.fixture
+def paths(tops):
+    """One file on both mounts.  The second has written it."""
+    here, there = (top / name for name in [os.urandom(8).hex()] for top in tops)
+    there.write_bytes(OLD)
+    return here, there
+
+
+@pytest.fixture(scope="module")
+def patient(machines):
+    """A mount whose pages do not expire on a slow machine."""
+    return machines.mount(2, "attr_timeout=3600")
+
+
+def read(fd):
+    """Read without reaching the end, for which the kernel would ask for attributes."""
+    return os.pread(fd, len(OLD), 0)
+
+
+def cached_pages(fd):
+    with mmap.mmap(fd, len(OLD), access=mmap.ACCESS_COPY) as mapped:
+        resident = ctypes.create_string_buffer(PAGES)
+        assert not LIBC.mincore(ctypes.byref(ctypes.c_char.from_buffer(mapped)), ctypes.c_size_t(len(OLD)), resident)
+        return sum(byte & 1 for byte in resident.raw)
+
+
+def write(path, data, flags=os.O_WRONLY, offset=0):
+    with opened(path, flags) as fd:
+        os.pwrite(fd, data, offset)
+
+
+def fallocate(fd, mode, length):
+    assert not LIBC.fallocate(fd, mode, ctypes.c_int64(0), ctypes.c_int64(length))
+
+
+@pytest.mark.parametrize("flags", [os.O_WRONLY, os.O_WRONLY | os.O_APPEND, os.O_RDWR | os.O_APPEND])
+def test_own_writes_and_other_opens_keep_the_pages(patient, paths, flags):
+    here = patient / paths[0].name
+    with opened(here, os.O_RDONLY) as fd:
+        assert read(fd) == OLD
+        write(here, b"new", flags)
+        assert cached_pages(fd) >= PAGES - 1
+        assert os.pread(fd, 1 << 20, 0) == (OLD + b"new" if flags & os.O_APPEND else b"new" + OLD[3:])
+
+
+def test_a_reader_that_stays_open_sees_an_overwrite(paths):
+    with opened(paths[0], os.O_RDONLY) as fd:
+        for new in (b"one", b"two"):
+            read(fd)
+            write(paths[1], new)
+            eventually(lambda new=new: read(fd) == new + OLD[3:])
+
+
+@pytest.mark.parametrize("flags", [0, os.O_DIRECT])
+def test_a_reader_that_stays_open_gets_no_zeros_after_a_truncation(paths, flags):
+    with opened(paths[0], os.O_RDONLY | flags) as fd:
+        read(fd)
+        write(paths[1], b"n")
+        time.sleep(1.5)  # The pages are dropped and the polls end, so the next READ itself finds the truncation.
+        os.fstat(fd)
+        os.truncate(paths[1], 100)
+        time.sleep(1.5)
+        assert read(fd) == b"n" + OLD[1:100]
+
+
+@pytest.mark.parametrize("by_name", [False, True])
+def test_a_read_is_no_older_than_the_stat_before_it(patient, paths, by_name):
+    here = patient / paths[0].name
+    with opened(here, os.O_RDONLY) as fd:
+        read(fd)
+        write(paths[1], b"new")
+        here.chmod(0o600)  # The reply brings the new attributes.
+        assert os.stat(here if by_name else fd).st_mtime_ns == paths[1].stat().st_mtime_ns
+        assert read(fd) == b"new" + OLD[3:]
+
+
+@pytest.mark.parametrize("size", [10, 200, 3 * PAGE])
+def test_an_append_through_the_pages_is_read_at_its_final_place(paths, size):
+    with opened(paths[0], os.O_RDWR | os.O_APPEND) as fd:
+        read(fd)
+        write(paths[1], b"b" * size, os.O_WRONLY | os.O_APPEND)
+        os.write(fd, b"a" * size)
+        assert os.pread(fd, size, len(OLD)) == b"b" * size
+
+
+def test_an_append_after_a_punch_overwrites_nothing(paths):
+    with opened(paths[0], os.O_WRONLY | os.O_APPEND) as fd:
+        write(paths[1], b"b" * 10_000, os.O_WRONLY | os.O_APPEND)
+        fallocate(fd, FallocateMode.PUNCH_HOLE | FallocateMode.KEEP_SIZE, len(OLD) + 1000)
+        os.write(fd, b"a" * 5000)
+    assert paths[1].read_bytes() == bytes(len(OLD) + 1000) + b"b" * 9000 + b"a" * 5000
+
+
+def test_a_sync_of_the_directory_covers_mappings(paths):
+    with opened(paths[0]) as fd, mmap.mmap(fd, 0) as mapped, opened(paths[0].parent, os.O_RDONLY) as directory:
+        mapped[:3] = b"new"
+        os.fsync(directory)
+        assert paths[1].read_bytes() == b"new" + OLD[3:]
+
+
+def test_reading_a_read_only_mount_moves_no_access_time(machines, paths):
+    with machines.mounted(3, "ro") as top:
+        before = (top / paths[0].name).stat().st_atime_ns
+        (top / paths[0].name).read_bytes()
+        time.sleep(1.1)  # The kernel's cached attributes would hide a change.
+        assert (top / paths[0].name).stat().st_atime_ns == before
+
+
+def test_writes_and_touches_get_times_in_their_order(machines):
+    with machines.mounted(3, "writeback") as top:
+        (top / "job").mkdir()
+        (stamp := top / "job/stamp").touch()
+        with opened(top / "job/source", os.O_CREAT | os.O_WRONLY) as fd:
+            times = []
+            for turn in range(200):
+                os.write(fd, b"x")
+                if turn % 2:
+                    os.ftruncate(fd, 2 * turn + 9)
+                os.utime(stamp)
+                times += [os.fstat(fd).st_mtime_ns, stamp.stat().st_mtime_ns]
+    assert times == sorted(times)
+
+
+def test_writing_to_a_log_whose_removal_is_known_fails(paths):
+    fd = os.open(paths[0], os.O_WRONLY | os.O_APPEND)
+    paths[1].unlink()
+    eventually(lambda: os.fstat(fd).st_nlink == 0)
+    os.write(fd, b"line\n")
+    with refused(errno.ESTALE):
+        os.close(fd)
+
+
+# --- writes that fail -------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module", params=["seen", "hidden"])
+def full_top(request):
+    """A mount whose quota is used up, and another one."""
+    with running(0, amend=lambda made: set_quota(made.directory, made.clients[0].name, 1 << 18)) as machines:
+        other = machines.mount(1)
+        with pytest.MonkeyPatch.context() as hiding:
+            hiding.setenv(HIDE_CALLERS, "1" if request.param == "hidden" else "")
+            top = machines.mount(0)
+        for size in (1 << 16, PAGE):
+            with refused(errno.EDQUOT):
+                for number in range(100):
+                    (top / f"{size}-{number}").write_bytes(os.urandom(size))
+        yield top, other
+
+
+@pytest.fixture
+def full(full_top):
+    here, there = (top / name for name in [os.urandom(8).hex()] for top in full_top)
+    there.write_bytes(OLD)
+    return here, there
+
+
+@pytest.mark.parametrize("is_cached", [True, False])
+@pytest.mark.parametrize(("offset", "size"), [(0, 4 * PAGE), (10, 20), (0, PAGE + 10), (len(OLD) - 5, 50)])
+def test_the_bytes_of_a_refused_write_are_never_read(full, offset, size, is_cached):
+    with opened(full[0]) as fd:
+        if is_cached:
+            read(fd)
+        with refused(errno.EDQUOT):
+            os.pwrite(fd, b"N" * size, offset)
+        assert read(fd) == OLD
+    assert full[0].read_bytes() == full[1].read_bytes() == OLD
+
+
+def test_refused_pages_of_a_mapping_are_dropped(full):
+    with opened(full[0]) as fd, mmap.mmap(fd, 0) as mapped:
+        for _ in range(10):
+            mapped[:3] = b"new"
+            with refused(errno.EDQUOT):
+                mapped.flush()
+            assert read(fd) == OLD
+    assert full[0].read_bytes() == OLD
+
+
+@pytest.mark.parametrize("is_set_later", [False, True])
+def test_a_refused_direct_write_cuts_nothing_off(full, is_set_later):
+    with opened(full[0], os.O_WRONLY | (0 if is_set_later else os.O_DIRECT)) as fd:
+        fcntl.fcntl(fd, fcntl.F_SETFL, os.O_DIRECT)
+        write(full[1], b"more", offset=len(OLD))
+        with refused(errno.EDQUOT):
+            os.pwrite(fd, b"N" * PAGE, 2 * PAGES * PAGE)
+        assert full[1].read_bytes() == OLD + b"more"
+        os.ftruncate(fd, len(OLD))
+        assert full[1].read_bytes() == OLD
+
+
+@pytest.mark.parametrize("size", [0, len(OLD)])
+def test_a_program_can_truncate_after_its_refused_append(full, size):
+    with opened(full[0], os.O_WRONLY | os.O_APPEND) as fd:
+        with refused(errno.EDQUOT):
+            os.write(fd, b"N" * PAGE)
+        os.ftruncate(fd, size)
+    assert full[1].read_bytes() == OLD[:size]
+
+
+def test_a_direct_write_from_a_bad_address_cuts_nothing_off(paths):
+    """No WRITE reaches the mount, so only /proc tells what the truncation is."""
+    with opened(paths[0], os.O_WRONLY | os.O_DIRECT) as fd:
+        write(paths[1], b"more", offset=len(OLD))
+        assert LIBC.pwrite(fd, None, ctypes.c_size_t(PAGE), ctypes.c_int64(2 * PAGES * PAGE)) == -1
+    assert paths[1].read_bytes() == OLD + b"more"

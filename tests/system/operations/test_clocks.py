@@ -1,0 +1,117 @@
+"""Whose clock is off is named, with how far, wherever somebody would otherwise wonder."""
+
+import errno
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from qunfs import cluster
+from qunfs.cluster import Cluster
+from qunfs.health.replicas import ClusterStatus, what_is_missing
+from qunfs.health.replicas import clock_warnings as complaints
+from qunfs.host import processes
+from tests.support.other_clock import AHEAD_S
+from tests.support.programs import needs_fuse, qunfs
+
+pytestmark = pytest.mark.long
+
+
+ROOT = Path(__file__).parents[3]
+PATIENCE_S = 60.0
+OTHER_CLOCK = "tests.support.other_clock"
+OFF = "this machine's clock is 1200 s behind those of the replicas"
+
+
+def status_of(made: Cluster, *ahead: float | None) -> ClusterStatus:
+    return ClusterStatus(made, [None if seconds is None else {"clock_ahead_s": seconds} for seconds in ahead])
+
+
+def test_who_is_off_is_judged_by_most(made: Cluster) -> None:
+    assert complaints(status_of(made, 0.1, -0.2, 0.0, 1.0, 0.0, 2.0)) == []
+    assert complaints(status_of(made, None, None, None, None, None, None)) == []
+    assert complaints(status_of(made, 0.0, 0.0, 60.0, 0.0, 0.0, 0.0)) == [
+        "replica 2's clock is 60 s ahead of the others': set it"
+    ]
+    assert complaints(status_of(made, 0.0, 0.0, 0.0, 0.0, -700.0, 0.0)) == [
+        "replica 4's clock is 700 s behind the others'; it refuses updates, and counts as faulty: set it"
+    ]
+    assert complaints(status_of(made, *[-700.0] * 6)) == [
+        "this machine's clock is 700 s ahead of those of the replicas; "
+        "replicas refuse what is changed from here: set it"
+    ]
+
+
+def test_a_wrong_clock_and_a_silent_replica_are_two_faults(made: Cluster) -> None:
+    asked = status_of(made, 0.0, None, 0.0, 0.0, -700.0, 0.0)
+    assert asked.wrong_clocks == [4]
+    assert what_is_missing(asked) == "for 1 of the replicas 1, 4"
+    assert complaints(asked)[-1] == (
+        "1 with a wrong clock and 1 that do not answer are 2 faults, more than this cluster tolerates (t=1): "
+        "updates wait"
+    )
+
+
+@contextmanager
+def ahead(seconds: int) -> Iterator[None]:
+    """What is started within the block has another clock."""
+    finds_tests = os.pathsep.join([os.fspath(ROOT), *os.environ.get("PYTHONPATH", "").split(os.pathsep)])
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv(AHEAD_S, str(seconds))
+        patch.setenv("PYTHONPATH", finds_tests.rstrip(os.pathsep))
+        yield
+
+
+@pytest.fixture(scope="module")
+def one_ahead(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """Six replicas, one of which is a quarter of an hour ahead."""
+    made = cluster.create(tmp_path_factory.mktemp("clocks") / "c", clients=2)
+    with ahead(900):
+        processes.start_and_wait(made, [3], ["--durability", "async"], module=f"{OTHER_CLOCK} serve")
+    yield made
+    processes.stop(made, range(made.n))
+
+
+@needs_fuse
+def test_commands_name_the_clock(one_ahead: Cluster, tmp_path: Path) -> None:
+    directory, off = one_ahead.directory, "replica 3's clock is 900 s ahead of the others'"
+    up = qunfs("up", directory, "--durability", "async")
+    assert (up.returncode, off in up.stderr) == (0, True), up.stderr
+    status = qunfs("status", directory)
+    assert off in status.stdout
+    told = json.loads(qunfs("status", directory, "--json").stdout)
+    assert 890 < told["replicas"][3]["clock_ahead_s"] < 910
+    assert told["quorum"]
+    mount = qunfs("mount", directory, tmp_path)
+    try:
+        assert (mount.returncode, off in mount.stderr) == (0, True), mount.stderr
+        (tmp_path / "made").mkdir()
+    finally:
+        qunfs("umount", tmp_path)
+
+
+@needs_fuse
+def test_a_client_that_is_out_of_bounds_is_told_so(one_ahead: Cluster, tmp_path: Path) -> None:
+    assert qunfs("up", one_ahead.directory, "--durability", "async").returncode == 0
+    command = [sys.executable, "-m", OTHER_CLOCK, "mount", one_ahead.directory, tmp_path, "--client=client-2", "-f"]
+    with ahead(-1200):
+        mount = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
+    said = []
+    try:
+        while not said or not said[-1].startswith("ready"):
+            said.append(mount.stderr.readline())
+            assert said[-1], "".join(said)
+        assert f"{OFF}; replicas refuse what is changed from here: set it\n" in said
+        with pytest.raises(OSError, match="Timer expired") as refused:
+            (tmp_path / "new").mkdir()
+        assert refused.value.errno == errno.ETIME
+        assert os.listdir(tmp_path) in ([], ["made"])
+    finally:
+        qunfs("umount", tmp_path)
+        rest = mount.communicate(timeout=PATIENCE_S)[1]
+    assert f"mkdir: {OFF}: set it" in rest

@@ -1,0 +1,97 @@
+"""Check what scripts/setup installs, on a PATH where the installers only record their arguments."""
+
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from qunfs import native
+from tests.system.packaging.environments import run
+
+COPIED = ("pyproject.toml", "setup.py", "constraints.txt", "qunfs/fuse_client/binding/hooks.c")
+UTILITIES = ("bash", "cat", "dirname", "env", "grep", "mkdir", "rm", "sed", "sha256sum", "tail")
+RECORD = 'echo "${0##*/} $*" >>calls'
+STUBS = {
+    "bin/apt-get": f"{RECORD}; echo chatter",
+    "bin/id": 'echo "${USER_ID:-0}"',
+    **dict.fromkeys(("bin/gcc", "bin/pkg-config", "bin/python3.11", "bin/uname", "scripts/fetch-prometheus"), ""),
+    ".venv/bin/python": f"""{RECORD}
+        case "$*" in *--check) exit 1;; *" ${{FAILS:-nothing}} "*) echo reason; exit 1;; *pip*) echo chatter;; esac""",
+}
+
+
+@pytest.fixture
+def checkout(tmp_path: Path) -> Path:
+    top = tmp_path / "qunfs-main (1)"
+    shutil.copytree(native.ROOT / "scripts", top / "scripts")
+    script = top / "scripts/setup"
+    text = script.read_text().replace("/usr/bin/python3.11 ", "")
+    script.write_text(text.replace("/etc/ssl/certs/ca-certificates.crt", "."))  # keep this machine's state out
+    for name in (*COPIED, *STUBS):
+        (top / name).parent.mkdir(parents=True, exist_ok=True)
+    for name in COPIED:
+        shutil.copy(native.ROOT / name, top / name)
+    for name, body in STUBS.items():
+        (top / name).write_text(f"#!/bin/sh\n{body}\n")
+        (top / name).chmod(0o755)
+    for name in UTILITIES:
+        (top / "bin" / name).symlink_to(shutil.which(name))
+    (top / ".venv/pyvenv.cfg").write_text(str(top / ".venv"))
+    return top
+
+
+def set_up(checkout: Path, *options: str, code: int = 0, **environment: str) -> tuple[str, str]:
+    """Return the script's output and the calls that it made."""
+    (checkout / "calls").write_text("")
+    said = run(checkout / "scripts/setup", *options, code=code, PATH=str(checkout / "bin"), **environment)
+    return said, (checkout / "calls").read_text()
+
+
+def test_tools_and_compilation_come_only_after_the_demo(checkout: Path) -> None:
+    _, calls = set_up(checkout, "--for-demo")
+    assert "--editable . " in calls
+    assert "dev]" not in calls
+    assert "build-native" not in calls
+    assert "pip" not in set_up(checkout, "--for-demo")[1]
+    _, calls = set_up(checkout)
+    assert calls.index("uninstall --yes pyfuse3") < calls.index("dev]")
+    assert "build-native\n" in calls
+    assert "pip" not in set_up(checkout, "--for-demo")[1] + set_up(checkout)[1]
+
+
+def test_pure_skips_the_compilation(checkout: Path) -> None:
+    assert "build-native" not in set_up(checkout, QUNFS_PURE="1")[1]
+
+
+@pytest.mark.parametrize("pure", ["", "1"])
+def test_a_pure_wheel_needs_no_mypyc(pure: str) -> None:
+    hook = "import build_backend; print(build_backend.get_requires_for_build_wheel())"
+    said = run(sys.executable, "-B", "-c", hook, cwd=native.ROOT, PYTHONPATH="scripts", QUNFS_PURE=pure)
+    assert ("mypy==" in said) != bool(pure)
+
+
+def test_only_the_full_tier_installs_extra_programs(checkout: Path) -> None:
+    installs = [line for line in set_up(checkout)[1].splitlines() if line.startswith("apt-get install")]
+    assert installs == ["apt-get install -y -q --no-install-recommends fuse3 postmark"]
+    assert {"zsh", "fish", "dbench", "git", "rsync"} <= set(set_up(checkout, "--for-tests")[1].split())
+
+
+def test_installers_write_to_the_log(checkout: Path) -> None:
+    said, _ = set_up(checkout)
+    assert [line.split()[1] for line in said.splitlines()] == ["installing", "installing", "compiling"]
+    assert "chatter" in (checkout / "build/setup.log").read_text()
+
+
+@pytest.mark.parametrize("failing", ["wheel", "--editable"])
+def test_a_failed_step_shows_the_reason_and_is_repeated(checkout: Path, failing: str) -> None:
+    said, _ = set_up(checkout, "--for-demo", code=1, FAILS=failing)
+    assert "reason" in said
+    assert "--editable" in set_up(checkout, "--for-demo")[1]
+
+
+def test_a_user_without_sudo_needs_only_the_build_packages(checkout: Path) -> None:
+    assert "cannot install fuse3 postmark" in set_up(checkout, USER_ID="1000")[0]
+    assert "the full tier needs" in set_up(checkout, "--for-tests", code=1, USER_ID="1000")[0]
+    (checkout / "bin/gcc").unlink()
+    assert set_up(checkout, code=1, USER_ID="1000")[0].endswith("run this again: gcc libc6-dev\n")
