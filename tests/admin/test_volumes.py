@@ -7,7 +7,6 @@ import re
 import shutil
 import subprocess
 import time
-from contextlib import contextmanager
 from dataclasses import replace
 
 import pytest
@@ -23,6 +22,7 @@ from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.upkeep import job_records, notices
 from qunfs.upkeep.schedule import JobRecord
+from tests.support.clusters import mounted, up
 from tests.support.commands import here
 from tests.support.health_views import view_of
 from tests.support.nfs_caller import Caller, ok
@@ -52,14 +52,8 @@ class VolumeCluster(NfsHost):
     def quota(self, name, size):
         assert here("client", "quota", self.c, name, "--size", size)[0] == 0
 
-    @contextmanager
     def mounted(self, name, *options):
-        (where := self.base / name).mkdir(exist_ok=True)
-        done("mount", self.c, where, "--client", name, *options)
-        try:
-            yield where
-        finally:
-            done("umount", where)
+        return mounted(self.c, self.base / name, "--client", name, *options)
 
     def logs(self, name):
         return "".join(path.read_text() for path in self.c.glob(f"log/*-{name}.log"))
@@ -71,12 +65,8 @@ def site(request, tmp_path_factory):
     if os.geteuid() != 0:
         pytest.skip("new volumes belong to root")
     site = VolumeCluster(tmp_path_factory.mktemp("volumes"), request.param)
-    done("up", site.c)
-    try:
-        with site.mounted("client-1", "-o", "writeback"):
-            yield site
-    finally:
-        done("down", site.c)
+    with up(site.c), site.mounted("client-1", "-o", "writeback"):
+        yield site
 
 
 def refusal(*words):

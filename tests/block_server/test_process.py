@@ -13,7 +13,7 @@ import trio
 
 from qunfs import cluster
 from qunfs.adversary.lying_blocks import lying
-from qunfs.bench.system import processes_of, temporary_replicas
+from qunfs.bench.system import processes_of
 from qunfs.block_server import priority
 from qunfs.block_server.supervisor import block_pid, require_running
 from qunfs.blocks import dispatcher
@@ -26,8 +26,9 @@ from qunfs.host import processes
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import OperationGivenUp
 from tests.support.block_samples import blocks_of
+from tests.support.clusters import temporary_replicas
 from tests.support.cuts import deafen
-from tests.support.programs import qunfs
+from tests.support.programs import qunfs, until
 
 pytestmark = pytest.mark.full
 
@@ -36,12 +37,6 @@ pytestmark = pytest.mark.full
 def directory():
     with temporary_replicas(1, "sync", contents="replicated") as system:
         yield system.cluster.directory
-
-
-async def until(holds):
-    with trio.fail_after(120):
-        while not holds():  # noqa: ASYNC110 - other processes
-            await trio.sleep(0.02)
 
 
 @asynccontextmanager

@@ -17,7 +17,7 @@ from qunfs.cli.program import program
 from qunfs.cluster import Cluster
 from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
-from tests.support.clusters import running
+from tests.support.clusters import mounted, running
 from tests.support.programs import PATIENCE_S, done, needs_fuse, said, stopped
 
 pytestmark = needs_fuse
@@ -35,19 +35,9 @@ def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
         yield made
 
 
-@contextlib.contextmanager
-def mounted(made: Cluster, mountpoint: Path, *options: str) -> Iterator[Path]:
-    mountpoint.mkdir()
-    done("mount", made.directory, mountpoint, *options)
-    try:
-        yield mountpoint
-    finally:
-        mounts.unmount(mountpoint, lazy=True)
-
-
 @pytest.fixture(scope="module")
 def mount(small: Cluster) -> Iterator[Path]:
-    with mounted(small, small.directory.with_name("my mount")) as mountpoint:
+    with mounted(small.directory, small.directory.with_name("my mount"), lazily=True) as mountpoint:
         (mountpoint / "sub").mkdir()
         mountpoint.with_name("link").symlink_to(mountpoint.name)
         yield mountpoint
@@ -99,7 +89,9 @@ def test_a_mount_that_hangs_does_not_block_the_command(small: Cluster, mount: Pa
 
 @pytest.mark.parametrize("option", ["show_source", "rw"])
 def test_a_dead_mount_is_recognized(small: Cluster, tmp_path: Path, option: str) -> None:
-    with mounted(small, tmp_path / "m", "-o", option, "--contents", str(tmp_path / "contents")) as mountpoint:
+    with mounted(
+        small.directory, tmp_path / "m", "-o", option, "--contents", str(tmp_path / "contents"), lazily=True
+    ) as mountpoint:
         (pid,) = mounts.daemons_of(mountpoint)
         os.kill(pid, signal.SIGKILL)
         assert not processes.wait_gone([pid], PATIENCE_S)

@@ -15,7 +15,7 @@ import pytest
 from qunfs.cli.dump import _output
 from qunfs.cluster import Cluster
 from qunfs.host import processes
-from tests.support.clusters import running
+from tests.support.clusters import mounted, running
 from tests.support.programs import done, eventually, qunfs
 
 pytestmark = pytest.mark.full
@@ -31,12 +31,8 @@ def six(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Six replicas that run, and a hostile tree made through a mount that is gone."""
     folder = tmp_path_factory.mktemp("six")
     with running(folder / "c", b=1) as made:
-        (folder / "m").mkdir()
-        done("mount", made.directory, folder / "m")
-        try:
-            grow(folder / "m")
-        finally:
-            done("umount", folder / "m")
+        with mounted(made.directory, folder / "m") as top:
+            grow(top)
         yield made
 
 

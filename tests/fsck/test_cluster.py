@@ -29,7 +29,7 @@ from qunfs.objects.state import unpack_attributes, unpack_header
 from qunfs.protocol.model.operation import Credentials
 from qunfs.server.disk_rows import DiskRows
 from tests.support.busy_tree import work
-from tests.support.clusters import running
+from tests.support.clusters import mounted, running, started
 from tests.support.programs import done, qunfs
 
 pytestmark = pytest.mark.full
@@ -53,28 +53,8 @@ def six(tmp_path: Path) -> Iterator[Cluster]:
 @pytest.fixture(scope="module")
 def four(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A cluster of six of which four run: there is no quorum."""
-    made = cluster.create(tmp_path_factory.mktemp("four") / "c")
-    try:
-        processes.start_and_wait(made, (0, 3, 4, 5), ASYNC)
+    with started(cluster.create(tmp_path_factory.mktemp("four") / "c"), (0, 3, 4, 5)) as made:
         yield made
-    finally:
-        processes.stop(made, range(made.n))
-
-
-class Mounted:
-    """A mount, for as long as a ``with`` lasts."""
-
-    def __init__(self, made: Cluster, *words: str) -> None:
-        self._made, self._words = made, words
-        self._at = made.directory.parent / f"m{''.join(words)}"
-
-    def __enter__(self) -> Path:
-        self._at.mkdir(exist_ok=True)
-        done("mount", self._made.directory, self._at, *self._words)
-        return self._at
-
-    def __exit__(self, *_: object) -> None:
-        done("umount", self._at, "-z")
 
 
 def fsck(made: Cluster, *words: str) -> tuple[int, dict]:
@@ -135,7 +115,10 @@ def gone(rows: Mapping[bytes, bytes]) -> Mapping[bytes, bytes | None]:
 
 
 def test_after_heavy_use_there_is_nothing_to_find(six: Cluster) -> None:
-    with Mounted(six) as one, Mounted(six, "--client=client-2") as other:
+    with (
+        mounted(six.directory, six.directory.with_name("m"), lazily=True) as one,
+        mounted(six.directory, six.directory.with_name("m2"), "--client=client-2", lazily=True) as other,
+    ):
         workers = [threading.Thread(target=work, args=(at, seed, 150)) for seed, at in enumerate((one, other))]
         for worker in workers:
             worker.start()
@@ -157,7 +140,7 @@ def test_after_heavy_use_there_is_nothing_to_find(six: Cluster) -> None:
 
 
 def test_faults_are_found_and_repaired(six: Cluster) -> None:
-    with Mounted(six) as at:
+    with mounted(six.directory, six.directory.with_name("m"), lazily=True) as at:
         (at / "d").mkdir()
         for name in ("linked", "nothing", "lost", "kept"):
             (at / "d" / name).write_text(name)
@@ -178,7 +161,7 @@ def test_faults_are_found_and_repaired(six: Cluster) -> None:
     assert (code, kinds(told), told["left"]) == (1, expected, 0)
     code, told = fsck(six)
     assert (code, told["faults"]) == (0, [])
-    with Mounted(six) as at:
+    with mounted(six.directory, six.directory.with_name("m"), lazily=True) as at:
         assert (at / "lost+found" / f"#{ids['lost']:016x}").read_text() == "lost"
         assert sorted(os.listdir(at / "d")) == ["kept", "linked"]
         assert (at / "d" / "linked").stat().st_nlink == 1
@@ -187,7 +170,7 @@ def test_faults_are_found_and_repaired(six: Cluster) -> None:
 
 
 def test_beside_a_directory_that_cannot_be_read_nothing_gets_another_name(six: Cluster) -> None:
-    with Mounted(six) as at:
+    with mounted(six.directory, six.directory.with_name("m"), lazily=True) as at:
         (at / "d" / "below").mkdir(parents=True)
         (at / "d" / "kept").write_text("kept")
         obj = (at / "d").stat().st_ino
@@ -219,7 +202,7 @@ def _contents(made: Cluster, obj: int) -> Path:
 
 
 def test_a_cycle_of_a_malevolent_client_is_found_and_opened(six: Cluster) -> None:
-    with Mounted(six) as at:
+    with mounted(six.directory, six.directory.with_name("m"), lazily=True) as at:
         (at / "a" / "b" / "c").mkdir(parents=True)
         (at / "a" / "b" / "file").write_text("still here")
         ids = {name: (at / path).stat().st_ino for name, path in (("a", "a"), ("c", "a/b/c"))}
@@ -240,13 +223,13 @@ def test_a_cycle_of_a_malevolent_client_is_found_and_opened(six: Cluster) -> Non
     assert (code, [kind for kind, _ in kinds(told)]) == (4, ["directory-cycle"])
     assert fsck(six, "--repair")[0] == 1
     assert fsck(six)[0] == 0
-    with Mounted(six) as at:
+    with mounted(six.directory, six.directory.with_name("m"), lazily=True) as at:
         (found,) = at.rglob("file")
         assert found.read_text() == "still here"
 
 
 def test_local_contents_that_are_gone_cannot_be_repaired(six: Cluster) -> None:
-    with Mounted(six) as at:
+    with mounted(six.directory, six.directory.with_name("m"), lazily=True) as at:
         (at / "f").write_text("hello")
         obj = (at / "f").stat().st_ino
     _contents(six, obj).unlink()
@@ -258,7 +241,7 @@ def test_local_contents_that_are_gone_cannot_be_repaired(six: Cluster) -> None:
 
 def test_a_replica_that_was_down_is_told_of_and_brought_up_to_date(six: Cluster) -> None:
     processes.kill(six, 3)
-    with Mounted(six) as at:
+    with mounted(six.directory, six.directory.with_name("m"), lazily=True) as at:
         for number in range(30):
             (at / f"d{number}").mkdir()
     done("up", six.directory, *ASYNC)
@@ -273,7 +256,7 @@ def test_a_replica_that_was_down_is_told_of_and_brought_up_to_date(six: Cluster)
 
 
 def test_a_replica_that_was_down_hears_of_removals_too(six: Cluster) -> None:
-    with Mounted(six) as at:
+    with mounted(six.directory, six.directory.with_name("m"), lazily=True) as at:
         for number in range(30):
             (at / f"d{number}").mkdir()
         processes.kill(six, 3)
@@ -287,7 +270,7 @@ def test_a_replica_that_was_down_hears_of_removals_too(six: Cluster) -> None:
 
 
 def test_a_replica_that_lies_is_a_fault_and_the_rest_is_seen_as_it_is(six: Cluster) -> None:
-    with Mounted(six) as at:
+    with mounted(six.directory, six.directory.with_name("m"), lazily=True) as at:
         for number in range(10):
             (at / f"d{number}").mkdir()
     processes.stop(six, [2])

@@ -17,6 +17,7 @@ import qunfs
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from tests.fuse_client.acl_files import REVOKED, may_read, shared_file, shell
 from tests.support.acls import ACCESS, DEFAULT, NO_ID, SHARED, encode, pack_entries
+from tests.support.clusters import ASYNC, mounted, up
 from tests.support.mount_namespace import AS_NOBODY, own_machine
 from tests.support.programs import done, eventually, needs
 from tests.support.syscalls import needs_root, refused
@@ -38,22 +39,8 @@ def running(cluster, contents="replicated", protocol=None):
     if protocol:
         file = cluster / "cluster.toml"
         file.write_text(re.sub(r"(?m)^protocol = \d+", f"protocol = {protocol}", file.read_text()))
-    try:
-        done("up", cluster, "--durability", "async")
+    with up(cluster, *ASYNC):
         yield cluster
-    finally:
-        done("down", cluster)
-
-
-@contextmanager
-def mounted(cluster, path, *options):
-    path.mkdir()
-    done("mount", cluster, path, *options)
-    try:
-        yield path
-    finally:
-        done("umount", path, "-z")
-    assert not any("Traceback" in log.read_text() for log in (cluster / "log").glob("mount-*.log"))
 
 
 def describe(path):
@@ -170,7 +157,11 @@ def compare(base, seed, calls, contents, *options):
         os.setxattr(local, ACCESS, encode("u::rwx g::rwx o::rwx"))
     except OSError as error:
         pytest.skip(f"needs ACLs in the temporary directory: {error.strerror}")
-    with running(base / "c", contents) as cluster, mounted(cluster, base / "m", *options) as mount, users() as run:
+    with (
+        running(base / "c", contents) as cluster,
+        mounted(cluster, base / "m", *options, lazily=True) as mount,
+        users() as run,
+    ):
         mount.chmod(0o777)
         for step in range(1, calls + 1):
             call, uid, umask = random_call(rng), rng.choice(list(GROUPS)), rng.choice([0, 0o22, 0o27, 0o77])
@@ -205,7 +196,7 @@ def test_many_random_calls_end_as_in_a_local_directory(tmp_path, monkeypatch, ki
 
 
 def test_acls_begin_with_the_upgrade_and_snapshots_keep_them(tmp_path):
-    with running(tmp_path / "c", protocol=13) as cluster, mounted(cluster, tmp_path / "m") as mount:
+    with running(tmp_path / "c", protocol=13) as cluster, mounted(cluster, tmp_path / "m", lazily=True) as mount:
         shell("mkdir -m 2751 t; echo 1 >t/f; chmod 604 t/f; cp -a t m; umask 027; touch m/f; mkdir m/d", tmp_path)
         assert shell("stat -c %a t t/f f d", mount).split() == ["2751", "604", "640", "750"]
         for name in (ACCESS, DEFAULT):
@@ -221,7 +212,7 @@ def test_acls_begin_with_the_upgrade_and_snapshots_keep_them(tmp_path):
         eventually(is_shared)
         done("snapshot", "take", cluster)
         os.setxattr(mount / "f", ACCESS, encode(REVOKED))
-        with mounted(cluster, tmp_path / "s", "-o", "snapshot=latest") as snapshot:
+        with mounted(cluster, tmp_path / "s", "-o", "snapshot=latest", lazily=True) as snapshot:
             assert shell("cat f", snapshot, 2000) == "text"
             assert shell("cat f || true", snapshot, 2001) == ""
             assert os.getxattr(snapshot / "f", ACCESS) == encode(SHARED)

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.support.loop_disks import disk, switch_of
+from tests.support.disks import disk, switch_of
 from tests.support.syscalls import refused
 
 pytestmark = pytest.mark.full
@@ -20,7 +20,7 @@ BLOCK = 64 * KIB
 
 @pytest.fixture
 def small(tmp_path):
-    with disk(tmp_path / "small", "-t", "tmpfs", "-o", "size=2m", "tmpfs") as path:
+    with disk(tmp_path / "small", "size=2m") as path:
         yield path
 
 
@@ -129,7 +129,7 @@ def test_mount_on_a_full_disk(mounter, namespace, small):
 
 
 def test_no_inodes_left(mounter, namespace, tmp_path):
-    with disk(tmp_path / "few", "-t", "tmpfs", "-o", "size=8m,nr_inodes=50", "tmpfs"):
+    with disk(tmp_path / "few", "size=8m,nr_inodes=50"):
         mount = mounter(namespace, "m", "attr_timeout=0", "entry_timeout=0", contents="few/contents")
         m = mount.path
         written = 0
@@ -160,7 +160,7 @@ def test_became_read_only(mounter, namespace, tmp_path):
     with image.open("wb") as file:
         file.truncate(16 * KIB * KIB)
     subprocess.run(["mkfs.ext4", "-q", "-F", image], check=True)
-    with disk(tmp_path / "ext4", "-o", "loop,errors=remount-ro", image):
+    with disk(tmp_path / "ext4", "loop,errors=remount-ro", image):
         mount = mounter(namespace, "m", "attr_timeout=0", "entry_timeout=0", contents="ext4/contents")
         m, switch = mount.path, switch_of(image)
         for name in ("closed", "open", "removed", "cut", "emptied"):

@@ -10,8 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.support.disks import disk, switch_of
 from tests.support.journal_samples import SEALED
-from tests.support.loop_disks import disk, switch_of
 from tests.support.programs import eventually, said, stopped
 from tests.support.syscalls import refused
 from tests.support.write_back_cluster import ASKING, fsync, names, running_site
@@ -255,7 +255,7 @@ def test_what_was_refused_does_not_stay_in_the_caches(site, holder, other):
 
 
 def test_a_full_contents_disk_stops_no_names(site, other, tmp_path):
-    with disk(tmp_path / "small", "-t", "tmpfs", "-o", "size=256k", "tmpfs") as small:
+    with disk(tmp_path / "small", "size=256k") as small:
         mount = site.mount("writeback", lingers=True, contents=small / "odd, näme\\")
         here = mount.delegated()
         (here / "before").mkdir()
@@ -277,7 +277,7 @@ def test_a_full_contents_disk_stops_no_names(site, other, tmp_path):
 def test_a_contents_disk_that_turns_read_only_keeps_what_is_unsent(site, other, tmp_path):
     image = tmp_path / "image"
     subprocess.run(["mkfs.ext4", "-q", "-F", image, "16m"], check=True)
-    with disk(tmp_path / "ext4", "-o", "loop,errors=remount-ro", image) as ext4:
+    with disk(tmp_path / "ext4", "loop,errors=remount-ro", image) as ext4:
         switch = switch_of(image)
         mount = site.mount("writeback", lingers=True, contents=ext4 / "contents")
         here = mount.delegated()

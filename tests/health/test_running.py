@@ -4,11 +4,11 @@ import shutil
 
 import pytest
 
-from qunfs.bench.system import temporary_replicas
 from qunfs.health import direct_queries
 from qunfs.host import processes
 from qunfs.net.reactor import Reactor
 from qunfs.protocol.model.errors import LocalError
+from tests.support.clusters import temporary_replicas
 from tests.support.commands import ASYNC, here, restart_with_a_wrong_clock, told
 from tests.support.programs import eventually
 from tests.support.upkeep_cluster import UpkeepCluster, User

@@ -2,17 +2,16 @@ import io
 import logging
 import math
 import os
-import subprocess
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from qunfs import cluster
-from qunfs.host import processes
 from qunfs.host.throttle import LINES_MAX, Throttle
-from tests.support.programs import done, qunfs
+from tests.support.clusters import mounted, running
+from tests.support.disks import disk
+from tests.support.programs import done
 
 pytestmark = pytest.mark.full
 
@@ -96,24 +95,16 @@ def test_it_remembers_a_bounded_number_of_lines(throttled: Throttled) -> None:
 @pytest.fixture
 def two(tmp_path: Path) -> Iterator[tuple[Path, Path, Path]]:
     """Two mounts of a cluster, the contents of the second on a small disk; and where their logs are."""
-    small = tmp_path / "small"
-    small.mkdir()
-    done("init", tmp_path / "c", "-b", "0", "--clients", "2")
-    made = cluster.load(tmp_path / "c")
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", small], check=True)
-    places = [tmp_path / "m1", tmp_path / "m2"]
-    try:
-        done("up", tmp_path / "c", "--durability", "async")
-        for number, place in enumerate(places, 1):
-            place.mkdir()
-            contents = ["--contents", small / "contents"] if number == 2 else []
-            done("mount", tmp_path / "c", place, "--client", f"client-{number}", "-o", STRICT, *contents)
-        yield places[0], places[1], tmp_path / "c" / "log"
-    finally:
-        for place in places:
-            qunfs("umount", "-z", place)
-        processes.stop(made, range(made.n))
-        subprocess.run(["umount", "-l", small], check=True)
+    c = tmp_path / "c"
+    with (
+        disk(tmp_path / "small", "size=1m") as small,
+        running(c, b=0, clients=2),
+        mounted(c, tmp_path / "m1", "-o", STRICT, "--client=client-1", lazily=True) as one,
+        mounted(
+            c, tmp_path / "m2", "-o", STRICT, "--client=client-2", "--contents", small / "contents", lazily=True
+        ) as other,
+    ):
+        yield one, other, c / "log"
 
 
 def test_a_mount_says_once_that_its_disk_is_full_or_that_contents_are_elsewhere(two) -> None:

@@ -10,7 +10,6 @@ import trio
 import trio.testing
 
 from qunfs import cluster
-from qunfs.bench.system import temporary_replicas
 from qunfs.cluster.config_updates import add_client, remove_client, rotate_client
 from qunfs.cluster.signatures import ClientSignatures
 from qunfs.driver.registers import open_registers
@@ -26,6 +25,7 @@ from qunfs.registers.table import Table
 from qunfs.registers.variants import a_dissemination, self_timed_dissemination, u_dissemination, u_masking
 from qunfs.server import service
 from qunfs.server.disk_rows import DiskRows
+from tests.support.clusters import temporary_replicas
 from tests.support.disks import disk
 
 WALL_NS = 1_800_000_000 * 10**9

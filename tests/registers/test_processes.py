@@ -11,7 +11,6 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.bench.system import temporary_replicas
 from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, increment_of
 from qunfs.driver.client import open_client
 from qunfs.driver.registers import Unsettled, open_registers
@@ -21,6 +20,7 @@ from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.registers.limits import VALUE_BYTES_MAX
 from qunfs.registers.variants import a_masking, all_variants, u_masking
 from tests.registers.oracles import UNSETTLED, Operation, judge
+from tests.support.clusters import temporary_replicas
 
 pytestmark = pytest.mark.long
 

@@ -2,11 +2,9 @@
 
 import subprocess
 import sys
-from contextlib import contextmanager
 
 from qunfs import cluster
-from tests.support.clusters import ASYNC
-from tests.support.programs import done
+from tests.support.clusters import ASYNC, up
 
 _KILLED = """
 import os, sys
@@ -36,11 +34,5 @@ def killed_when(step, *words):
     assert ended.returncode == -9, ended.stderr
 
 
-@contextmanager
 def running(directory, b=0, **more):
-    made = cluster.create(directory, b=b, **more)
-    done("up", directory, *ASYNC)
-    try:
-        yield made
-    finally:
-        done("down", directory)
+    return up(cluster.create(directory, b=b, **more).directory, *ASYNC)

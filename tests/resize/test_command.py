@@ -6,7 +6,6 @@ import json
 import os
 import shutil
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 
 import msgpack
 import pytest
@@ -28,8 +27,8 @@ from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 from qunfs.protocol.model.quorum import threshold
 from qunfs.scan.walk import SUPERUSER
 from tests.resize.commands import killed_when, running
-from tests.support.clusters import ASYNC
-from tests.support.loop_disks import disk
+from tests.support.clusters import ASYNC, mounted
+from tests.support.disks import disk
 from tests.support.programs import done, eventually, needs_fuse, qunfs, said
 from tests.support.shelf import append, contents, shelf
 
@@ -40,16 +39,6 @@ def lose_the_copy(directory):
     new = cluster.load(directory).sets()[1]
     processes.stop(new, [0])
     shutil.rmtree(new.data_directory(0))
-
-
-@contextmanager
-def mounted(directory, at, *more):
-    at.mkdir()
-    done("mount", directory, at, *more)
-    try:
-        yield at
-    finally:
-        qunfs("umount", "-z", at)
 
 
 def status(directory):
@@ -109,8 +98,8 @@ def test_a_mount_keeps_its_files_and_its_lock_up_and_down(tmp_path):
     c = tmp_path / "c"
     with (
         running(c, contents="replicated"),
-        mounted(c, tmp_path / "m") as m,
-        mounted(c, tmp_path / "o", "--client", "client-2") as other,
+        mounted(c, tmp_path / "m", lazily=True) as m,
+        mounted(c, tmp_path / "o", "--client", "client-2", lazily=True) as other,
     ):
         assert "dry run" in said("resize", c, "-b", 1, "--dry-run")
         assert cluster.load(c).version == 1
@@ -141,7 +130,7 @@ def test_a_mount_keeps_its_files_and_its_lock_up_and_down(tmp_path):
 @needs_fuse
 def test_a_sealed_cluster_says_so_and_can_be_cancelled(tmp_path):
     c = tmp_path / "c"
-    with running(c) as before, mounted(c, tmp_path / "m") as m, ThreadPoolExecutor() as pool:
+    with running(c) as before, mounted(c, tmp_path / "m", lazily=True) as m, ThreadPoolExecutor() as pool:
         killed_when("begun", c, "-t", 1)
         assert status(c)["resize"]["names"] == {"b": 0, "t": 0, "n": 1}
         assert "HEALTHY" in said("status", c, "--check", "--timeout", 60)
@@ -168,7 +157,7 @@ def test_a_sealed_cluster_says_so_and_can_be_cancelled(tmp_path):
 @needs_fuse
 def test_after_the_decision_there_is_no_way_back(tmp_path):
     c = tmp_path / "c"
-    with running(c) as before, mounted(c, tmp_path / "m") as m:
+    with running(c) as before, mounted(c, tmp_path / "m", lazily=True) as m:
         (m / "early").mkdir()
         killed_when("decided", c, "-t", 1)
         assert "the switch has begun" in said("resize", c, "--cancel", code=1)
@@ -185,7 +174,7 @@ def test_a_mount_without_the_file_is_waited_for_or_says_what_it_lacks(tmp_path):
     with running(c), ThreadPoolExecutor() as pool:
         shutil.copytree(c / "clients/client-2", there / "clients/client-2")
         shutil.copy(c / "cluster.toml", there)
-        with mounted(there, tmp_path / "m") as m:
+        with mounted(there, tmp_path / "m", lazily=True) as m:
             (m / "early").mkdir()
             assert "to the machines of client-2" in said("resize", c, "-t", 1, code=3)
             done("resize", c, "--force")
@@ -294,7 +283,7 @@ def test_other_disks_are_asked_for_and_a_full_one_stops_nobody(tmp_path):
         assert "other disks" in said("resize", c, "-t", 1, code=3)
         new = cluster.load(c).sets()[1]
         assert not running_here(new)
-        with disk(tmp_path / "small", "-t", "tmpfs", "-o", "size=64m", "tmpfs") as small:
+        with disk(tmp_path / "small", "size=64m") as small:
             for server in range(new.n):
                 (small / str(server)).mkdir()
                 new.blocks_directory(server).symlink_to(small / str(server))

@@ -47,7 +47,7 @@ from qunfs.server.store import open_store
 from tests.support.block_samples import blocks_of
 from tests.support.clusters import ASYNC
 from tests.support.harness import Harness
-from tests.support.programs import PATIENCE_S, eventually
+from tests.support.programs import PATIENCE_S, eventually, until
 
 OBJECT = 1 << 40
 READING = Call(resize_methods.READ, ((OBJECT, ""),), pack((b"", 0)), SUPERUSER, version=RESIZING)
@@ -302,12 +302,6 @@ def test_a_client_that_listens_at_the_new_addresses_draws_nobody_there(tmp_path)
         assert not lookout.is_open()
     with greeters(new, liars=[0]):
         eventually(lookout.is_open)
-
-
-async def until(is_so):
-    with trio.fail_after(PATIENCE_S):
-        while not is_so():  # noqa: ASYNC110 - other threads and processes bring it about
-            await trio.sleep(0.02)
 
 
 @pytest.mark.full

@@ -9,29 +9,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from qunfs.cluster import Cluster
+from tests.support import clusters
 from tests.support.clusters import ASYNC
-from tests.support.programs import QUNFS, done, skip_without_fuse
+from tests.support.programs import QUNFS
 from tests.support.snapshot_cluster import SnapshotCluster
 
 
 @contextlib.contextmanager
 def up(made: Cluster, *more: object) -> Iterator[SnapshotCluster]:
-    done("up", made.directory, *ASYNC, *more)
-    try:
+    with clusters.up(made.directory, *ASYNC, *more):
         yield SnapshotCluster(made)
-    finally:
-        done("down", made.directory)
-
-
-@contextlib.contextmanager
-def mounted(made: Cluster, at: Path, *more: object) -> Iterator[Path]:
-    skip_without_fuse()
-    at.mkdir()
-    done("mount", made.directory, at, *more)
-    try:
-        yield at
-    finally:
-        done("umount", at)
 
 
 @contextlib.contextmanager

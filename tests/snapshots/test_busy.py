@@ -15,8 +15,8 @@ import pytest
 
 from qunfs import cluster
 from qunfs.host import processes
-from tests.snapshots.processes import mounted, up
-from tests.support.clusters import ASYNC
+from tests.snapshots.processes import up
+from tests.support.clusters import ASYNC, mounted
 from tests.support.programs import eventually
 
 pytestmark = pytest.mark.full
@@ -84,8 +84,8 @@ def test_git_and_sqlite_survive_each_snapshot(tmp_path: Path, count: int) -> Non
 
     with up(made) as site:
         with (
-            mounted(made, tmp_path / "m1") as default,
-            mounted(made, tmp_path / "m2", "-o", "writeback", "--client", "client-2") as write_back,
+            mounted(made.directory, tmp_path / "m1") as default,
+            mounted(made.directory, tmp_path / "m2", "-o", "writeback", "--client", "client-2") as write_back,
             ThreadPoolExecutor(4) as pool,
         ):
             (first := default / "a").mkdir()
@@ -108,6 +108,6 @@ def test_git_and_sqlite_survive_each_snapshot(tmp_path: Path, count: int) -> Non
                 worker.result()
         assert len(taken) == count
         for name, before in taken.items():
-            with mounted(made, tmp_path / name, "-o", f"snapshot={name}") as old:
+            with mounted(made.directory, tmp_path / name, "-o", f"snapshot={name}") as old:
                 found = check(old / "a", tmp_path / "bank") + check(old / "b", tmp_path / "bank")
             assert all(now >= then for now, then in zip(found, before, strict=True))

@@ -16,7 +16,8 @@ from qunfs.health.collect import collect
 from qunfs.health.problems import verdict
 from qunfs.objects.ids import ROOT
 from qunfs.snapshots.catalog import Catalog
-from tests.snapshots.processes import in_the_foreground, mounted, seen, up
+from tests.snapshots.processes import in_the_foreground, seen, up
+from tests.support.clusters import mounted
 from tests.support.intruder import Forger, directory
 from tests.support.nfs_caller import Caller, ok
 from tests.support.nfs_tcp import Link
@@ -53,8 +54,8 @@ def test_mounts_notice_new_and_dropped_snapshots(small, tmp_path):
     taken = small.take("--label", "all")
     assert small.json("snapshot diff", "all")["snapshot"] == taken
     with (
-        mounted(made, tmp_path / "all", "-o", "snapshot=all") as every,
-        mounted(made, tmp_path / "one", "-o", f"snapshot={taken}") as single,
+        mounted(made.directory, tmp_path / "all", "-o", "snapshot=all") as every,
+        mounted(made.directory, tmp_path / "one", "-o", f"snapshot={taken}") as single,
     ):
         (first,) = every.iterdir()
         assert without_inodes(first) == without_inodes(single)

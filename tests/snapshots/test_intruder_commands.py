@@ -9,7 +9,6 @@ import msgpack
 import pytest
 from typer.testing import CliRunner
 
-from qunfs.bench.system import temporary_replicas
 from qunfs.blocks import placing
 from qunfs.cli.program import program
 from qunfs.nfs.calls import query_call
@@ -23,6 +22,7 @@ from qunfs.snapshots.catalog import Catalog, choose
 from qunfs.snapshots.restoring import PinCheck, Restore
 from qunfs.snapshots.table import ID_BYTES, SnapshotReader
 from qunfs.snapshots.tree_diff import SubtreeCopy, follow
+from tests.support.clusters import temporary_replicas
 from tests.support.intruder import Forger, Table, attributes, directory, some_id
 from tests.support.upkeep_cluster import UpkeepCluster, User
 

@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
-from qunfs.bench.system import temporary_replicas
 from qunfs.block_server import pins
 from qunfs.block_server.log import footprint
 from qunfs.blocks import messages, placing
@@ -29,6 +28,7 @@ from qunfs.snapshots import retention, schedule, scrubbing
 from qunfs.snapshots.catalog import Snapshot
 from qunfs.snapshots.tree_diff import SubtreeCopy, follow
 from qunfs.upkeep import reference_scan
+from tests.support.clusters import temporary_replicas
 from tests.support.intruder import (
     ACCOMPLICE,
     DAY_NS,

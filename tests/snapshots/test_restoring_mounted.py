@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.host import mounts
-from tests.snapshots.processes import mounted
+from tests.support.clusters import mounted
 from tests.support.programs import needs
 from tests.support.snapshot_cluster import SnapshotCluster
 
@@ -40,7 +40,7 @@ def commits_and_rows(where: Path) -> tuple[int, int]:
 @needs("git")
 @pytest.mark.parametrize(("options", "name"), [((), ""), (("-o", "writeback"), "app")], ids=["root", "writeback"])
 def test_git_and_sqlite_accept_both_trees(small: SnapshotCluster, tmp_path: Path, options: tuple, name: str) -> None:
-    with mounted(small.cluster, tmp_path / "m", *options) as top:
+    with mounted(small.cluster.directory, tmp_path / "m", *options) as top:
         (app := top / name).mkdir(exist_ok=True)
         git(app, "init", "-q", "--template=")
         with closing(sqlite3.connect(app / "db")) as database:
@@ -66,7 +66,7 @@ def test_paths_lead_through_mounts_unless_they_are_ambiguous(
     def refusal(path: object) -> str:
         return small.text("snapshot restore", "latest", path, "--overwrite", code=1)
 
-    with mounted(small.cluster, tmp_path / "m") as top:
+    with mounted(small.cluster.directory, tmp_path / "m") as top:
         (ann := top / "home/ann").mkdir(parents=True)
         (top / "link").symlink_to("home")
         (tmp_path / "link").symlink_to(ann)
@@ -95,7 +95,9 @@ def test_paths_lead_through_mounts_unless_they_are_ambiguous(
                 assert "ambiguous" in refusal("notes")
                 assert "has no" in refusal(ann)
 
-        with mounted(small.cluster, tmp_path / "part", "-o", "subdir=/home/ann", "--client", "client-2") as part:
+        with mounted(
+            small.cluster.directory, tmp_path / "part", "-o", "subdir=/home/ann", "--client", "client-2"
+        ) as part:
             assert meant(part / "notes") == ["/home/ann/notes"]
             kept = Path(small.json("snapshot restore", "latest", part, "--exact")["kept"])
             assert [(where / "notes").read_text() for where in (part, part / kept.name, top)] == ["old", "new", "new"]

@@ -17,8 +17,9 @@ from qunfs.cluster import Cluster
 from qunfs.cluster.times import parse_times
 from qunfs.daemons import upkeep_run
 from qunfs.upkeep import schedule
-from tests.snapshots.processes import in_the_foreground, mounted, seen, up
-from tests.support.loop_disks import disk
+from tests.snapshots.processes import in_the_foreground, seen, up
+from tests.support.clusters import mounted
+from tests.support.disks import disk
 from tests.support.nfs_caller import Caller, ok
 from tests.support.nfs_tcp import Link
 from tests.support.programs import done, eventually, qunfs, said
@@ -57,7 +58,7 @@ def test_a_snapshot_is_read_after_all_was_destroyed_with_a_liar_and_without_repl
     made = cluster.create(tmp_path / "c", b=1, contents="replicated")
     with up(made) as site:
         site.planted()
-        with mounted(made, tmp_path / "m") as live:
+        with mounted(made.directory, tmp_path / "m") as live:
             before, first, second = seen(live), site.take("--still"), site.take()
             (live / "d/large").write_bytes(b"pay")
         assert "crash-consistent" not in site.text("snapshot list").splitlines()[1]
@@ -67,7 +68,7 @@ def test_a_snapshot_is_read_after_all_was_destroyed_with_a_liar_and_without_repl
     with in_the_foreground("contents", "serve", made.directory):
         require_running(made, range(made.n))
         with site.liar(2, "wrong"):
-            with mounted(made, tmp_path / "old", "-o", f"snapshot={first}") as old:
+            with mounted(made.directory, tmp_path / "old", "-o", f"snapshot={first}") as old:
                 assert seen(old) == before
                 assert os.statvfs(old).f_flag & (wanted := os.ST_RDONLY | os.ST_NOSUID | os.ST_NODEV) == wanted
                 look = ["setpriv", "--regid=6", "--clear-groups", "--reuid", "9", "ls"]
@@ -88,20 +89,20 @@ def test_a_snapshot_is_read_after_all_was_destroyed_with_a_liar_and_without_repl
         with up(cluster.load(new)) as other:
             done("load", tmp_path / "dump", new)
             done("contents", "scrub", new, "--quick", "--from", made.directory)
-            with mounted(other.cluster, tmp_path / "new") as again:
+            with mounted(other.cluster.directory, tmp_path / "new") as again:
                 assert seen(again) == before
 
 
 def test_local_files_are_reported_and_not_taken_from_the_clients_folder(tmp_path: Path) -> None:
     made = cluster.create(tmp_path / "c", b=0)
     with up(made):
-        with mounted(made, tmp_path / "m") as live:
+        with mounted(made.directory, tmp_path / "m") as live:
             (live / "local").write_text("today's")
         done("contents", "enable", made.directory)
         done("client", "add", made.directory, "plain", "--squash", "root")
         site = SnapshotCluster(cluster.load(made.directory))
         assert site.json("snapshot take", code=4)["local_files"] == 1
-        with mounted(made, tmp_path / "old", "-o", "snapshot=latest") as old, refused(errno.EREMOTE):
+        with mounted(made.directory, tmp_path / "old", "-o", "snapshot=latest") as old, refused(errno.EREMOTE):
             (old / "local").read_text()
         assert "were local" in site.text("snapshot restore", "latest", "/local", "--to", "/other", code=4)
         words = ("mount", made.directory, tmp_path / "old", "-o", "snapshot=latest", "--client", "plain")
@@ -150,7 +151,7 @@ def test_full_disks_stay_manageable(tmp_path: Path) -> None:
     made = cluster.create(tmp_path / "c", b=0, contents="replicated")
     file = made.directory / "cluster.toml"
     file.write_text(file.read_text().replace(f"reserve_bytes = {made.reserve_bytes}", "reserve_bytes = 0"))
-    with disk(tmp_path / "small", "-t", "tmpfs", "-o", "size=40m", "tmpfs") as small:
+    with disk(tmp_path / "small", "size=40m") as small:
         made.blocks_directory(0).symlink_to(small)
         with up(cluster.load(made.directory)) as site:
             site.do(User.write, b"large", data := os.urandom(12 << 20))

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.system import temporary_replicas
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
 from qunfs.dump.copy import ASIDE
@@ -25,6 +24,7 @@ from qunfs.snapshots import table, taking
 from qunfs.snapshots.catalog import Snapshot
 from qunfs.snapshots.pinning import SnapshotPinner
 from qunfs.snapshots.tree_diff import follow
+from tests.support.clusters import temporary_replicas
 from tests.support.dumps import quiet
 from tests.support.intruder import DAY_S, UPKEEP, Servers
 from tests.support.snapshot_cluster import destroy, picture, plant, remove_all

@@ -1,21 +1,84 @@
-"""Test clusters of real processes, either shared between tests or private to one."""
+"""Run and mount clusters of real processes.  Each helper fails the test if a process logs a traceback."""
 
 import json
 import tempfile
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
 from typing import Any
 
 from qunfs import cluster
+from qunfs.bench import system
+from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster
 from qunfs.cluster.config_updates import add_client
 from qunfs.host import mounts, processes
-from tests.support.programs import done
+from tests.support.programs import done, qunfs
 
 ASYNC = ("--durability", "async")
 SHARED_CLIENTS = 12
+
+
+@contextmanager
+def _clean_logs(directory: Path, pattern: str = "*.log") -> Iterator[None]:
+    """Assert that the cluster's logs gain no traceback during the block."""
+
+    def tracebacks() -> Counter[Path]:
+        return Counter({log: log.read_bytes().count(b"Traceback") for log in (directory / "log").glob(pattern)})
+
+    before = tracebacks()
+    yield
+    added = tracebacks() - before
+    assert not added, "".join(log.read_text(errors="replace") for log in added)
+
+
+@contextmanager
+def up(directory: Path, *options: object) -> Iterator[Cluster]:
+    """Run an existing cluster as users do, from ``qunfs up`` to ``qunfs down``."""
+    with _clean_logs(directory):
+        try:
+            done("up", directory, *options)
+            yield cluster.load(directory)
+        finally:
+            done("down", directory)
+
+
+@contextmanager
+def started(
+    made: Cluster, servers: Sequence[int], arguments: Sequence[str] = ASYNC, module: str = processes.SERVE
+) -> Iterator[Cluster]:
+    """Start some servers of an existing cluster, without upkeep.  Stop all of its servers at the end."""
+    with _clean_logs(made.directory):
+        try:
+            processes.start_and_wait(made, servers, arguments, module=module)
+            if made.replicates_contents:
+                require_running(made, servers)
+            yield made
+        finally:
+            processes.stop(made, range(made.n))
+
+
+@contextmanager
+def temporary_replicas(*arguments: Any, **options: Any) -> Iterator[system.System]:
+    """Run a cluster in a temporary directory, with the arguments of the benchmarks' function of this name."""
+    with system.temporary_replicas(*arguments, **options) as made, _clean_logs(made.cluster.directory):
+        yield made
+
+
+@contextmanager
+def mounted(directory: Path, at: Path, *options: object, lazily: bool = False) -> Iterator[Path]:
+    """Mount a running cluster, and yield the mount point.  Unless ``lazily`` is true, it must end up not busy."""
+    at.mkdir(exist_ok=True)
+    with _clean_logs(directory, "mount-*.log"):
+        done("mount", directory, at, *options)
+        try:
+            yield at
+        except BaseException:
+            qunfs("umount", at, "-z")
+            raise
+        done("umount", at, *["-z"] * lazily)
 
 
 @contextmanager
@@ -27,11 +90,8 @@ def running(directory: Path, read_only: str = "", **options: Any) -> Iterator[Cl
     made = cluster.create(directory, **options)
     if read_only:
         made = add_client(directory, read_only, rights="ro")
-    try:
-        processes.start_and_wait(made, range(made.n), ASYNC)
+    with started(made, range(made.n)):
         yield made
-    finally:
-        processes.stop(made, range(made.n))
 
 
 def status(made: Cluster) -> dict[str, object]:
@@ -63,18 +123,9 @@ class SharedCluster:
         The mount must log no traceback.  Unless ``lazily`` is true, it must not be busy when the block ends.
         """
         mountpoint = self.cluster.directory.with_name(f"m{next(self._numbers)}")
-        mountpoint.mkdir()
-        with self.client() as name:
-            done("mount", self.cluster.directory, mountpoint, "--client", name, *(["-o", options] if options else []))
-            log = self.log_of(mountpoint)
-            try:
-                yield mountpoint
-            except BaseException:
-                lazily = True
-                raise
-            finally:
-                done("umount", mountpoint, *["-z"] * lazily)
-        assert "Traceback" not in log.read_text(), log.read_text()
+        more = ["-o", options] if options else []
+        with self.client() as name, mounted(self.cluster.directory, mountpoint, "--client", name, *more, lazily=lazily):
+            yield mountpoint
 
     def log_of(self, mountpoint: Path) -> Path:
         """Return the log file of a mount.  This works only while it is mounted."""

@@ -10,10 +10,10 @@ import pytest
 
 
 @contextmanager
-def disk(path: Path, options: str) -> Iterator[Path]:
-    """A file system in memory of its own."""
+def disk(path: Path, options: str, image: Path | None = None) -> Iterator[Path]:
+    """Mount a disk image, or a tmpfs if none is given.  Skip the test if that is not allowed."""
     path.mkdir()
-    mount = ["mount", "-t", "tmpfs", "-o", options, "none", path]
+    mount = ["mount", "-o", options, *([image] if image else ["-t", "tmpfs", "none"]), path]
     if os.geteuid() != 0 or subprocess.run(mount, check=False).returncode != 0:
         pytest.skip("needs the right to mount a small file system")
     try:
@@ -35,3 +35,9 @@ def fill_inodes(directory: Path) -> None:
     with suppress(OSError):
         for number in range(100_000):
             (directory / f"inode {number}").touch()
+
+
+def switch_of(image: Path) -> Path:
+    """Where to write to have an ext4 file system find itself damaged, and by errors=remount-ro become read-only."""
+    loop = subprocess.run(["losetup", "-j", image], capture_output=True, text=True, check=True).stdout.split(":")[0]
+    return Path("/sys/fs/ext4", loop.removeprefix("/dev/"), "trigger_fs_error")

@@ -12,6 +12,7 @@ from typing import Final
 from qunfs import cluster
 from qunfs.host import mounts, processes
 from qunfs.native import ROOT
+from tests.support.clusters import mounted, up
 from tests.support.programs import PATIENCE_S, done
 
 LIAR: Final = 1
@@ -108,15 +109,10 @@ class NfsCluster:
     @contextmanager
     def fuse_mount(self) -> Iterator[Path]:
         """A mount has the contents folder for the length of a block."""
-        mountpoint = self._base / "m"
-        mountpoint.mkdir(exist_ok=True)
         self.server.stop()
         try:
-            done("mount", self.cluster.directory, mountpoint, *self._contents)
-            try:
+            with mounted(self.cluster.directory, self._base / "m", *self._contents) as mountpoint:
                 yield mountpoint
-            finally:
-                done("umount", mountpoint)
         finally:
             self.restart()
 
@@ -135,8 +131,7 @@ class NfsCluster:
 def serving(base: Path, *, faulty: int = 1, durability: str = "sync") -> Iterator[NfsCluster]:
     """A new site that bears ``faulty`` replicas, of which one may lie.  It is checked at the end."""
     done("init", base / "c", "-b", "1", "-t", str(faulty))
-    try:
-        done("up", base / "c", "--durability", durability)
+    with up(base / "c", "--durability", durability):
         site = NfsCluster(base)
         try:
             yield site
@@ -144,5 +139,3 @@ def serving(base: Path, *, faulty: int = 1, durability: str = "sync") -> Iterato
         finally:
             for server in site.started:
                 server.kill()
-    finally:
-        done("down", base / "c")

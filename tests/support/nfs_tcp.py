@@ -7,6 +7,7 @@ import socket
 import trio
 import trio.testing
 
+from tests.support import programs
 from tests.support.nfs_caller import SUCCESS, result_in
 from tests.support.rfc1813 import words
 
@@ -19,8 +20,8 @@ def record(message):
 
 
 async def until(is_so):
-    while not is_so():  # noqa: ASYNC110 - the server has no events for tests
-        await trio.sleep(0.002)
+    """Wait for a condition, and then for the server's tasks to finish what they can."""
+    await programs.until(is_so)
     await trio.testing.wait_all_tasks_blocked()
 
 

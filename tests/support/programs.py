@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
+import trio
 
 QUNFS = (sys.executable, "-m", "qunfs.cli.main")
 PATIENCE_S = 240.0
@@ -92,6 +93,13 @@ def eventually(look: Callable[[], Any], is_right: Callable[[Any], object] = bool
         assert began < end, f"gave up waiting; last seen: {seen}"
         # Sleep longer after an expensive poll, to leave CPU time for other processes.
         time.sleep(min(0.2, 0.02 + 4 * (time.monotonic() - began)))
+
+
+async def until(is_so: Callable[[], object]) -> None:
+    """Poll ``is_so`` from a trio task until it is true.  Fail after ``PATIENCE_S``."""
+    with trio.fail_after(PATIENCE_S):
+        while not is_so():  # noqa: ASYNC110 - the code under test has no event for it
+            await trio.sleep(0.005)
 
 
 @contextlib.contextmanager

@@ -7,9 +7,9 @@ import signal
 import subprocess
 from pathlib import Path
 
-from qunfs.bench.system import temporary_replicas
 from qunfs.block_server.supervisor import block_pid, require_running
 from qunfs.host import mounts, processes
+from tests.support.clusters import temporary_replicas
 from tests.support.programs import QUNFS, skip_without_fuse, stopped
 
 FULL = bool(os.environ.get("QUNFS_FULL"))
@@ -74,8 +74,6 @@ class ReplicatedCluster:
 def running(b, **more):
     with temporary_replicas(b, "sync", contents="replicated", **more) as system:
         yield ReplicatedCluster(system)
-        for log in processes.log_directory(system.cluster).iterdir():
-            assert "Traceback" not in log.read_text(), log.read_text()
 
 
 def kill(cluster, servers):

@@ -12,7 +12,6 @@ import trio
 
 from qunfs import cluster
 from qunfs.admin.contents import open_catalog
-from qunfs.bench.system import temporary_replicas
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks.draft import ContentsVersion, FileDraft
 from qunfs.blocks.encrypted_store import EncryptedStore
@@ -24,6 +23,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.catalog import choose
 from qunfs.snapshots.tree_diff import SubtreeCopy
+from tests.support.clusters import temporary_replicas
 from tests.support.programs import eventually
 from tests.support.upkeep_cluster import UpkeepCluster, User
 

@@ -2,7 +2,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from qunfs.bench.system import temporary_replicas
+from tests.support.clusters import temporary_replicas
 from tests.support.upkeep_cluster import UpkeepCluster, User, patient_status
 
 __all__ = ["patient_status"]

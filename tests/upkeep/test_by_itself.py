@@ -24,7 +24,7 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.upkeep import job_records
 from qunfs.upkeep.garbage_collection import collect
 from qunfs.upkeep.schedule import JobRecord
-from tests.support.clusters import ASYNC
+from tests.support.clusters import ASYNC, up
 from tests.support.programs import QUNFS, done, eventually, qunfs
 from tests.support.prometheus import address_in, get
 from tests.support.upkeep_cluster import DATA, DAY, UpkeepCluster, User, deleted, record_of
@@ -35,9 +35,8 @@ pytestmark = pytest.mark.long
 @pytest.fixture
 def small(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Cluster]:
     made = cluster.create(tmp_path / "c", b=0, contents="replicated", times=parse_times(request.param))
-    done("up", made.directory, *ASYNC, "--metrics", 0)
-    yield made
-    done("down", made.directory)
+    with up(made.directory, *ASYNC, "--metrics", 0):
+        yield made
 
 
 def problems(made: Cluster) -> list[str]:

@@ -12,7 +12,6 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from qunfs.bench.system import temporary_replicas
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.cluster import Cluster, load
@@ -27,6 +26,7 @@ from qunfs.protocol.model.quorum import threshold
 from qunfs.scan.object_lists import Census
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.server_group import PATIENCE_S, BlockServerGroup
+from tests.support.clusters import temporary_replicas
 from tests.support.small_disk import run_on_a_small_disk
 from tests.support.upkeep_cluster import AT_ONCE, DATA, UpkeepCluster, User, deleted, total
 

@@ -3,7 +3,6 @@ import errno
 import pytest
 import trio
 
-from qunfs.bench.system import temporary_replicas
 from qunfs.blocks.client import BlockClient, Listed
 from qunfs.blocks.draft import ContentsVersion
 from qunfs.blocks.encrypted_store import BlockBatch
@@ -17,6 +16,7 @@ from qunfs.protocol.model.packing import pack
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep import server_group
 from qunfs.upkeep.reference_scan import ReferenceScan
+from tests.support.clusters import temporary_replicas
 from tests.support.upkeep_cluster import AT_ONCE, DATA, UpkeepCluster, User, deleted, total
 
 pytestmark = pytest.mark.full

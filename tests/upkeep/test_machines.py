@@ -15,6 +15,7 @@ from qunfs.block_server.supervisor import require_running
 from qunfs.blocks.placing import preference
 from qunfs.cluster import Cluster, bundling
 from qunfs.host import processes
+from tests.support.clusters import started
 from tests.support.programs import QUNFS, eventually
 from tests.support.upkeep_cluster import UpkeepCluster, User, total
 
@@ -40,9 +41,8 @@ def machines() -> Iterator[Machines]:
         machines = {
             name: UpkeepCluster(unpacked(top / name, bundling.bundle(made, *share))) for name, share in shares.items()
         }
-        processes.start_and_wait(machines["servers"].cluster, range(made.n), ["--durability", "async"])
-        require_running(machines["servers"].cluster, range(made.n))
-        yield machines
+        with started(machines["servers"].cluster, range(made.n)):
+            yield machines
 
 
 def test_servers_have_neither_key_nor_text(machines: Machines) -> None:

@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
-from qunfs.bench.system import temporary_replicas
 from qunfs.blocks import tree
 from qunfs.blocks.draft import ContentsVersion, FileDraft
 from qunfs.blocks.names import BLOCK_BYTES
+from tests.support.clusters import temporary_replicas
 from tests.support.upkeep_cluster import UpkeepCluster, User, said_here, total
 
 pytestmark = pytest.mark.long

@@ -4,9 +4,9 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
-from qunfs.bench.system import temporary_replicas
 from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.placing import preference
+from tests.support.clusters import temporary_replicas
 from tests.support.upkeep_cluster import UpkeepCluster, User, said_here, total
 
 pytestmark = pytest.mark.long

@@ -10,7 +10,6 @@ from dataclasses import replace
 
 import pytest
 
-from qunfs.bench.system import temporary_replicas
 from qunfs.cluster import FILE_NAME, Cluster, Times
 from qunfs.cluster.file import text_of
 from qunfs.nfs.types import nfsstat3, sattr3
@@ -21,6 +20,7 @@ from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.scrubbing import Scrub
+from tests.support.clusters import temporary_replicas
 from tests.support.programs import eventually
 from tests.support.upkeep_cluster import DATA, UpkeepCluster, User, deleted
 

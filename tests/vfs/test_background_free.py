@@ -15,8 +15,8 @@ from qunfs.vfs import background_free
 from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.namespace import KernelNameHooks, Namespace
 from qunfs.vfs.range_operations import RangeOperations
+from tests.support.disks import disk
 from tests.support.file_layers import ALICE, SUPERUSER, SimulatedMount
-from tests.support.loop_disks import disk
 from tests.support.programs import skip_without_fuse
 from tests.support.served_namespace import new_core
 from tests.support.syscalls import refused
@@ -35,7 +35,7 @@ def small(tmp_path):
     skip_without_fuse()
     if os.geteuid() != 0:
         pytest.skip("only the superuser mounts a disk")
-    with disk(tmp_path / "small", "-t", "tmpfs", "-o", "size=4m,nr_inodes=40", "tmpfs") as path:
+    with disk(tmp_path / "small", "size=4m,nr_inodes=40") as path:
         yield path
 
 

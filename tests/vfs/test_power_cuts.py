@@ -20,6 +20,7 @@ from qunfs.vfs.content_store import ContentStore, is_cut, mark_cut
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.power_cuts import NAME, PowerCuts
 from tests.support.file_layers import ALICE, SUPERUSER, SimulatedMount
+from tests.support.programs import until
 from tests.support.served_namespace import new_core
 from tests.support.syscalls import refused
 
@@ -428,12 +429,6 @@ async def test_a_write_during_a_sync_stays_unsynced(machine, monkeypatch):
     monkeypatch.setattr(os, "fsync", lambda _: trio.from_thread.run(machine.m.write, handle, 0, b"x"))
     await machine.m.io.fsync(handle)
     assert machine.store.syncing.is_unsynced(obj)
-
-
-async def until(condition):
-    with trio.fail_after(120):
-        while not condition():  # noqa: ASYNC110 - a thread brings it about
-            await trio.sleep(0.01)
 
 
 async def test_a_rewritten_file_is_synced_behind_its_close_and_all_at_the_end(machine, monkeypatch):

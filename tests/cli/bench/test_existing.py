@@ -8,12 +8,12 @@ import pytest
 
 from qunfs.bench.harness.existing_cluster import existing_system
 from qunfs.bench.harness.replicas import observed
-from qunfs.bench.system import temporary_replicas
 from qunfs.bench.workloads.counters.counter import Load, counters_of, placed
 from qunfs.bench.workloads.counters.counter_client import fetch_of, increment_of
 from qunfs.protocol.model.packing import pack
 from tests.cli.bench.commands import place as place
 from tests.support import long_line
+from tests.support.clusters import temporary_replicas
 from tests.support.private_network import private_site
 from tests.support.programs import needs_fuse
 

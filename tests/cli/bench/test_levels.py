@@ -9,13 +9,13 @@ from qunfs.bench.harness.replicas import observed, running
 from qunfs.bench.harness.runs import Timing
 from qunfs.bench.levels import fault_run_scheduler, trials
 from qunfs.bench.levels.faults import FaultHadNoEffect, FaultInjector
-from qunfs.bench.system import temporary_replicas
 from qunfs.cli import main as program
 from qunfs.cli.bench.report import report
 from qunfs.protocol.model.errors import LocalError
 from tests.cli.bench.commands import bench, result
 from tests.cli.bench.commands import place as place
 from tests.support.bench_results import record
+from tests.support.clusters import temporary_replicas
 from tests.support.programs import needs_fuse
 
 pytestmark = pytest.mark.long

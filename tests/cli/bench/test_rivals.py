@@ -7,10 +7,10 @@ import pytest
 import trio
 
 from qunfs.bench.harness.replicas import observed
-from qunfs.bench.system import temporary_replicas
 from qunfs.blocks.client import BlockClient
 from tests.cli.bench.commands import bench, other, result
 from tests.cli.bench.commands import place as place
+from tests.support.clusters import temporary_replicas
 from tests.support.programs import needs_fuse
 
 __all__ = ["other"]

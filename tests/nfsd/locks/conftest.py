@@ -24,10 +24,10 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.content_store import ContentStore
-from tests.nfsd.locks.in_process import until
 from tests.support.local_qu import START_NS, LocalQu
 from tests.support.metadata import ROOT_USER, house_on
 from tests.support.nlm_client import GRANTED, NLM, NSM, PATIENCE_S, PORTMAP, Client
+from tests.support.programs import until
 
 EXPORTS = (
     "/ localhost(rw,no_root_squash,insecure)",

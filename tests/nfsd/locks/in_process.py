@@ -1,14 +1,6 @@
 """An in-process NFS server with a lock manager, and fake client machines."""
 
-import trio
-
-from tests.support.nlm_client import GRANTED, PATIENCE_S
-
-
-async def until(condition) -> None:
-    with trio.fail_after(PATIENCE_S):
-        while not condition():  # noqa: ASYNC110 - the server has no event for it
-            await trio.sleep(0.005)
+from tests.support.nlm_client import GRANTED
 
 
 async def regains(manager, client, *span) -> bool:

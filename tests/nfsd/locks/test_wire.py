@@ -15,10 +15,10 @@ from qunfs.nfsd.rpc import Dispatcher, Peer, Program
 from qunfs.nfsd.rpc_client import FAILURES, RpcClient
 from qunfs.nfsd.xdr import opaque, uints
 from qunfs.objects.ids import ROOT
-from tests.nfsd.locks.in_process import until
 from tests.support.acls import setfacl
 from tests.support.metadata import ROOT_USER
 from tests.support.nlm_client import BLOCKED, COOKIE, DENIED, FAILED, GRANTED, NLM, NOLOCKS, NSM, PORTMAP, ROFS, STALE
+from tests.support.programs import until
 
 
 async def test_ranges_hold_between_machines_processes_and_exports(site):

@@ -6,7 +6,7 @@ import os
 import pytest
 
 from qunfs.cluster import load
-from tests.support.loop_disks import disk
+from tests.support.disks import disk
 from tests.support.programs import QUNFS, eventually
 from tests.support.replicated_cluster import opened, run, running
 from tests.support.syscalls import refused
@@ -25,7 +25,7 @@ def machines(tmp_path):
         return load(made.directory)
 
     with (
-        disk(tmp_path / "small", "-t", "tmpfs", "-o", "size=24m", "tmpfs") as small,
+        disk(tmp_path / "small", "size=24m") as small,
         running(0, amend=on_small_disk) as made,
     ):
         yield made

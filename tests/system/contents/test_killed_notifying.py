@@ -6,14 +6,13 @@ import errno
 import fcntl
 import os
 import signal
-import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from qunfs.host import mounts, processes
-from tests.support.programs import stopped
+from tests.support.programs import eventually, stopped
 from tests.support.replicated_cluster import PATIENCE_S, opened, running
 
 pytestmark = pytest.mark.full
@@ -26,13 +25,6 @@ MNT_FORCE = 1
 def machines():
     with running(0) as machines:
         yield machines
-
-
-def until(condition):
-    deadline = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
 
 
 def children(pid):
@@ -88,20 +80,20 @@ def test_it_ends_and_frees_its_programs(machines, has_read_the_request):
         lock_new_file(top / f"{name}.lock")  # which expires all names, so the next lock begins with the pages
         stack.enter_context(machines.without_block_servers())
         with stopped(notifier):
-            until(lambda: states(notifier) == {"T"})
+            eventually(lambda: states(notifier) == {"T"})
             before = sockets(pid)
             locking = pool.submit(fcntl.flock, fd, fcntl.LOCK_EX)
-            until(lambda: is_waiting_for_notifier(pid, before))
+            eventually(lambda: is_waiting_for_notifier(pid, before))
             if not has_read_the_request:
                 os.kill(pid, signal.SIGSTOP)
-                until(lambda: states(pid) == {"T"})
+                eventually(lambda: states(pid) == {"T"})
             os.posix_fadvise(fd, 0, 100, os.POSIX_FADV_WILLNEED)  # locks the page, and does not wait
             if has_read_the_request:
                 os.statvfs(top)  # requests are read in order
-        until(lambda: "D" in states(notifier))
+        eventually(lambda: "D" in states(notifier))
         os.kill(notifier, signal.SIGTERM)
         os.kill(pid, signal.SIGKILL)
-        until(lambda: states(pid) | states(notifier) <= {"Z"})
+        eventually(lambda: states(pid) | states(notifier) <= {"Z"})
         assert locking.exception(PATIENCE_S).errno == errno.ECONNABORTED
         with pytest.raises(OSError, match="not connected"):
             os.close(fd)
@@ -115,8 +107,8 @@ def is_waiting_for_notifier(pid, before):
 def test_it_outlives_its_notifier_but_not_the_other_way_round(machines):
     with notifying(machines, 0) as (top, pid, first):
         os.kill(first, signal.SIGKILL)
-        until(lambda: states(first) <= {"Z"})
+        eventually(lambda: states(first) <= {"Z"})
         lock_new_file(top / "second")
         (second,) = children(pid)
         mounts.unmount(top, seconds_max=PATIENCE_S)
-        until(lambda: states(second) <= {"Z"})
+        eventually(lambda: states(second) <= {"Z"})

@@ -11,9 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.bench.system import System, temporary_replicas
+from qunfs.bench.system import System
 from qunfs.cli import mount_helper
 from qunfs.host import mounts, processes
+from tests.support.clusters import temporary_replicas
 from tests.support.mount_namespace import AS_NOBODY, NOBODY, PATIENCE_S, MountNamespace, own_machine
 from tests.support.programs import eventually, needs_fuse
 

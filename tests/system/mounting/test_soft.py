@@ -12,12 +12,13 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.bench.system import System, mount, temporary_replicas
+from qunfs.bench.system import System, mount
 from qunfs.block_server.supervisor import block_pid
 from qunfs.fuse_client.binding import interrupts
 from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.cheap_lock import CheapLock
+from tests.support.clusters import temporary_replicas
 from tests.support.mount_namespace import PATIENCE_S
 from tests.support.programs import needs_fuse, stopped
 

@@ -3,45 +3,39 @@
 import os
 import signal
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
 
-from qunfs import cluster
 from qunfs.host import processes
-from tests.support.programs import done, skip_without_fuse
+from tests.support.clusters import mounted, running
 
 
+@dataclass
 class OneReplica:
     """One replica that can be stopped, and a mount."""
 
-    def __init__(self, base: Path) -> None:
-        skip_without_fuse()
-        self.m = base / "m"
-        self.m.mkdir()
-        self.directory = base / "c"
-        done("init", self.directory, "-b", "0")
-        self._made = cluster.load(self.directory)
-        self._pid = 0
-
-    def start(self) -> None:
-        done("up", self.directory, "--durability", "async")
-        done("mount", self.directory, self.m, "-o", "attr_timeout=0,entry_timeout=0")
-        pid = processes.replica_pid(self._made, 0)
-        assert pid is not None
-        self._pid = pid
+    directory: Path
+    m: Path
+    pid: int
 
     def stop_answering(self) -> None:
-        os.kill(self._pid, signal.SIGSTOP)
+        os.kill(self.pid, signal.SIGSTOP)
 
     def answer(self) -> None:
-        os.kill(self._pid, signal.SIGCONT)
+        os.kill(self.pid, signal.SIGCONT)
 
-    def close(self) -> None:
-        if self._pid:
-            self.answer()
+
+@contextmanager
+def one_replica(base: Path, cache_s: int = 0) -> Iterator[OneReplica]:
+    options = f"attr_timeout={cache_s},entry_timeout={cache_s}"
+    with running(base / "c", b=0) as made, mounted(made.directory, base / "m", "-o", options, lazily=True) as top:
+        one = OneReplica(made.directory, top, processes.replica_pid(made, 0))
         try:
-            done("umount", self.m, "-z")
+            yield one
         finally:
-            done("down", self.directory)
+            one.answer()
 
 
 def waits(program: subprocess.Popen) -> bool:

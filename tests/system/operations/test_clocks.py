@@ -6,7 +6,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
@@ -15,7 +15,7 @@ from qunfs import cluster
 from qunfs.cluster import Cluster
 from qunfs.health.replicas import ClusterStatus, what_is_missing
 from qunfs.health.replicas import clock_warnings as complaints
-from qunfs.host import processes
+from tests.support import clusters
 from tests.support.other_clock import AHEAD_S
 from tests.support.programs import needs_fuse, qunfs
 
@@ -71,10 +71,10 @@ def ahead(seconds: int) -> Iterator[None]:
 def one_ahead(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Six replicas, one of which is a quarter of an hour ahead."""
     made = cluster.create(tmp_path_factory.mktemp("clocks") / "c", clients=2)
-    with ahead(900):
-        processes.start_and_wait(made, [3], ["--durability", "async"], module=f"{OTHER_CLOCK} serve")
-    yield made
-    processes.stop(made, range(made.n))
+    with ExitStack() as stack:
+        with ahead(900):
+            stack.enter_context(clusters.started(made, [3], module=f"{OTHER_CLOCK} serve"))
+        yield made
 
 
 @needs_fuse

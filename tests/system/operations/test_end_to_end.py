@@ -13,6 +13,7 @@ from qunfs import cluster
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import ID_MAX
 from qunfs.host import mounts, processes
+from tests.support import clusters
 from tests.support.clusters import running, status
 from tests.support.programs import PATIENCE_S, done, eventually, qunfs
 
@@ -29,14 +30,9 @@ def six(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 @pytest.fixture
 def mounted(six: Cluster, tmp_path: Path) -> Iterator[Path]:
     """A mount of the six; all of them run at the end of the test again."""
-    mountpoint = tmp_path / "m"
-    mountpoint.mkdir()
-    done("mount", six.directory, mountpoint)
-    try:
+    with clusters.mounted(six.directory, tmp_path / "m", lazily=True) as mountpoint:
         yield mountpoint
-    finally:
         done("up", six.directory, "--durability", "async")
-        done("umount", mountpoint, "-z")
 
 
 @pytest.mark.quick

@@ -18,6 +18,7 @@ from qunfs.cluster import Cluster
 from qunfs.compat.old_health import full_disks
 from qunfs.health.replicas import ClusterStatus
 from qunfs.host import mounts, processes
+from tests.support import disks
 from tests.support.commands import here
 from tests.support.programs import done
 
@@ -42,18 +43,12 @@ def in_time(does: Callable[[], object]) -> None:
 
 @pytest.fixture
 def disk(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Path]:
-    disk = tmp_path / "disk"
-    disk.mkdir()
-    options = getattr(request, "param", "size=200m")
-    mount = ["mount", "-t", "tmpfs", "-o", options, "none", disk]
-    if os.geteuid() != 0 or subprocess.run(mount, check=False).returncode != 0:
-        pytest.skip("needs the right to mount a small file system")
-    yield disk
-    subprocess.run(["mount", "-o", "remount,size=400m,nr_inodes=10000", disk], check=True)
-    for words in (("umount", disk / "m"), ("down", disk / "c")):
-        with suppress(AssertionError):
-            done(*words)
-    subprocess.run(["umount", "-l", disk], check=True)
+    with disks.disk(tmp_path / "disk", getattr(request, "param", "size=200m")) as disk:
+        yield disk
+        subprocess.run(["mount", "-o", "remount,size=400m,nr_inodes=10000", disk], check=True)
+        for words in (("umount", disk / "m"), ("down", disk / "c")):
+            with suppress(AssertionError):
+                done(*words)
 
 
 def until_full(does: Callable[[int], object]) -> int:

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from qunfs.delegation.lease_lifecycle import UPDATES_BEFORE
-from tests.support.programs import PATIENCE_S, done, eventually
-from tests.system.operations.one_replica import OneReplica, waits
+from tests.support.clusters import mounted
+from tests.support.programs import PATIENCE_S, eventually
+from tests.system.operations.one_replica import OneReplica, one_replica, waits
 
 pytestmark = pytest.mark.long
 
@@ -19,23 +20,16 @@ pytestmark = pytest.mark.long
 @pytest.fixture(scope="module")
 def believing(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OneReplica]:
     """A mount that believes attributes and names for long."""
-    made = OneReplica(tmp_path_factory.mktemp("one"))
-    try:
-        made.start()
-        done("umount", made.m)
-        done("mount", made.directory, made.m, "-o", "attr_timeout=1000,entry_timeout=1000")
+    with one_replica(tmp_path_factory.mktemp("one"), cache_s=1000) as made:
         yield made
-    finally:
-        made.close()
 
 
 @pytest.fixture(scope="module")
 def strict(believing: OneReplica, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """Another mount, which believes nothing."""
-    path = tmp_path_factory.mktemp("strict")
-    done("mount", believing.directory, path, "--client", "client-2", "-o", "attr_timeout=0,entry_timeout=0")
-    yield path
-    done("umount", path, "-z")
+    options = ("--client", "client-2", "-o", "attr_timeout=0,entry_timeout=0")
+    with mounted(believing.directory, tmp_path_factory.mktemp("strict"), *options, lazily=True) as path:
+        yield path
 
 
 CHANGES: dict[str, tuple[list[str], Callable[[Path], bool]]] = {

@@ -16,7 +16,7 @@ from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from qunfs.host.thread_status import is_dying
 from qunfs.vfs.cheap_lock import may_give_up
 from tests.support.programs import PATIENCE_S, eventually
-from tests.system.operations.one_replica import OneReplica, waits
+from tests.system.operations.one_replica import OneReplica, one_replica, waits
 
 pytestmark = pytest.mark.long
 
@@ -45,14 +45,11 @@ hidden = pytest.mark.parametrize("one", ["hidden"], indirect=True)
 @pytest.fixture(scope="module", params=["seen", "hidden"])
 def one(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[OneReplica]:
     """A mount to which /proc shows the programs, or one to which it does not."""
-    made = OneReplica(tmp_path_factory.mktemp("one"))
-    try:
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setenv(HIDE_CALLERS, "1" * (request.param == "hidden"))
-            made.start()
-        yield made
-    finally:
-        made.close()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv(HIDE_CALLERS, "1" * (request.param == "hidden"))
+        with one_replica(tmp_path_factory.mktemp("one")) as made:
+            patch.undo()
+            yield made
 
 
 @pytest.fixture

@@ -11,10 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs import cluster
 from qunfs.cluster import Cluster
 from qunfs.host import processes
-from tests.support.clusters import status
+from tests.support.clusters import ASYNC, mounted, status, up
 from tests.support.programs import done, eventually, qunfs
 
 pytestmark = pytest.mark.full
@@ -103,22 +102,6 @@ def lose_disk(made: Cluster, server: int) -> None:
     shutil.rmtree(made.data_directory(server))
 
 
-@contextmanager
-def mounted(folder: Path, b: int) -> Iterator[tuple[Cluster, Path]]:
-    """A new cluster and a mount of it."""
-    directory, mountpoint = folder / "c", folder / "m"
-    mountpoint.mkdir()
-    done("init", directory, "-b", str(b))
-    made = cluster.load(directory)
-    try:
-        done("up", directory, "--durability", "async")
-        done("mount", directory, mountpoint)
-        yield made, mountpoint
-    finally:
-        qunfs("umount", mountpoint, "-z")
-        processes.stop(made, range(made.n))
-
-
 def lose_all_disks(made: Cluster, mountpoint: Path) -> None:
     """As many at a time as the cluster stands, the next as soon as it says so."""
     for name in ("quiet", "busy"):
@@ -145,12 +128,14 @@ def lose_all_disks(made: Cluster, mountpoint: Path) -> None:
 
 
 def test_every_server_in_turn_loses_its_disk_and_nothing_is_lost(tmp_path: Path) -> None:
-    with mounted(tmp_path, b=1) as (made, mountpoint):
+    done("init", c := tmp_path / "c", "-b", "1")
+    with up(c, *ASYNC) as made, mounted(c, tmp_path / "m", lazily=True) as mountpoint:
         lose_all_disks(made, mountpoint)
 
 
 def test_more_lost_disks_than_the_cluster_stands_are_refused(tmp_path: Path) -> None:
-    with mounted(tmp_path, b=1) as (made, mountpoint):
+    done("init", c := tmp_path / "c", "-b", "1")
+    with up(c, *ASYNC) as made, mounted(c, tmp_path / "m", lazily=True) as mountpoint:
         (mountpoint / "f").write_text("kept")
         kept = made.data_directory(0).with_name("kept")
         processes.kill(made, 0)

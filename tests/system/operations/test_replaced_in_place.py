@@ -1,9 +1,9 @@
 """A server that is replaced on the machine which still has its data does not go on with that."""
 
-from qunfs.bench.system import temporary_replicas
 from qunfs.cluster import config_updates
 from qunfs.health.status_queries import ask
 from qunfs.host import processes, reloading
+from tests.support.clusters import temporary_replicas
 from tests.support.programs import eventually
 
 

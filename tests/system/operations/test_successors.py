@@ -11,6 +11,7 @@ import pytest
 from qunfs.cluster import Cluster, load
 from qunfs.health.status_queries import ask
 from qunfs.host import processes
+from tests.support import clusters
 from tests.support.bundles import bundle_of, unpacked
 from tests.support.programs import done, eventually, stopped
 
@@ -40,23 +41,19 @@ def made(tmp_path: Path) -> Iterator[Cluster]:
     made = load(tmp_path / "c")
     with subprocess.Popen([sys.executable, "-c", UNANNOUNCED, made.directory, "--server", "5"]) as liar:
         try:
-            processes.start_and_wait(made, range(5))
-            eventually(lambda: processes.listens(liar.pid, made.servers[5].port))
-            (tmp_path / "m").mkdir()
-            done("mount", made.directory, tmp_path / "m")
-            try:
-                for name in "abcdefgh":
-                    (tmp_path / "m" / name).mkdir()
-                with stopped(processes.replica_pid(made, 0)):  # or a slow server 5 may be left out, and store nothing
-                    (tmp_path / "m" / "with server 5").mkdir()
-            finally:
-                done("umount", tmp_path / "m")
-            liar.terminate()
-            liar.wait()
-            yield made
+            with clusters.started(made, range(5), ()):
+                eventually(lambda: processes.listens(liar.pid, made.servers[5].port))
+                with clusters.mounted(made.directory, tmp_path / "m") as top:
+                    for name in "abcdefgh":
+                        (top / name).mkdir()
+                    # A slow server 5 could otherwise be left out, and store nothing.
+                    with stopped(processes.replica_pid(made, 0)):
+                        (top / "with server 5").mkdir()
+                liar.terminate()
+                liar.wait()
+                yield made
         finally:
             liar.terminate()
-            processes.stop(made, range(made.n))
 
 
 def _has_learnt(made: Cluster) -> bool:

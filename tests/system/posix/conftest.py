@@ -18,7 +18,7 @@ from typing import Final
 
 import pytest
 
-from tests.support.programs import done
+from tests.support import clusters
 from tests.system.posix.differences import DIFFERENCES, MOUNT, NFS, PLAIN, REPLICATED
 from tests.system.posix.nfs_differences import NFS_DIFFERENCES, NFS_UNCERTAIN
 
@@ -57,19 +57,11 @@ def place(request: pytest.FixtureRequest, base: Path) -> Iterator[Path]:
     if request.param == PLAIN:
         yield where
         return
-    cluster = base / f"cluster{number}"
-    done("init", cluster, "-b", "1", "--contents", "replicated")
-    try:
-        done("up", cluster, "--durability", "async")
-        done("mount", cluster, where)
-        try:
-            yield where
-        finally:
-            done("umount", where, "-z")
-    finally:
-        done("down", cluster)
-    said = "".join(log.read_text() for log in (cluster / "log").glob("mount-*.log"))
-    assert "Traceback" not in said, said
+    with (
+        clusters.running(base / f"cluster{number}", b=1, contents="replicated") as made,
+        clusters.mounted(made.directory, where, lazily=True),
+    ):
+        yield where
 
 
 @pytest.fixture(autouse=True)

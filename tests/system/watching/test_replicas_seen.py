@@ -12,7 +12,6 @@ import trio
 
 from qunfs import cluster
 from qunfs.admin import empty_start, inspect
-from qunfs.bench.system import temporary_replicas
 from qunfs.cli import text_layout
 from qunfs.cli.inspect_view import describe, lines
 from qunfs.cluster import Cluster, config_updates
@@ -27,6 +26,7 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ZERO_HISTORY
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
 from qunfs.protocol.model.quorum import threshold
+from tests.support.clusters import temporary_replicas
 from tests.support.commands import ASYNC, fits, here, restart, restart_with_a_wrong_clock, told
 from tests.support.programs import QUNFS, eventually, stopped
 
