@@ -106,7 +106,7 @@ def test_large_files_leave_the_kernels_cache_once_they_are_synced(tmp_path, monk
     assert calls == ["sync", "sync", (2 << 20, 2 << 20, os.POSIX_FADV_DONTNEED)]
 
 
-def test_so_does_the_end_of_a_segment(tmp_path, monkeypatch):
+def test_the_end_of_a_segment_leaves_the_kernels_cache(tmp_path, monkeypatch):
     store, starts = opened(tmp_path), []
     fill(store, blocks_of(0, 1))
     store._log.end = SEGMENT_BYTES - PAGE_BYTES

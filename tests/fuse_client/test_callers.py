@@ -102,7 +102,7 @@ def test_a_former_owner_gets_no_capability(hidden, mount):
     as_user(USER, former_owner)
 
 
-async def test_nor_if_the_kernel_may_have_ignored_the_new_owner():
+async def test_no_capability_is_inferred_if_the_kernel_may_have_ignored_the_new_owner():
     now = fattr3(ftype3.NF3REG, 0o644, 1, 0, 0, 0, 0, (0, 0), 0, 7777, 1, 2, 3)
 
     async def getattr_(who, obj):

@@ -192,7 +192,7 @@ def test_a_name_is_used_by_its_present_type(two, old, new, use, swap):
 
 
 @pytest.mark.parametrize("use", ["write", "list", "rmdir"])
-def test_and_so_is_one_of_a_delegated_object(site, use):
+def test_the_name_of_a_delegated_object_is_used_by_its_present_type(site, use):
     """The kernel keeps such a name for longer, so the mount must take it back before it returns its lease."""
     holder, other = site.mounts
     old, new = ("directory", "file") if use == "write" else ("file", "directory")

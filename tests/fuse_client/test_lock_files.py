@@ -53,7 +53,7 @@ def test_it_succeeds(mount, namespace, flags):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="acts as another user")
-def test_but_not_with_a_file_that_the_user_may_not_open(mount, namespace):
+def test_the_open_fails_on_a_file_that_the_user_may_not_open(mount, namespace):
     def opens():
         for _ in range(OPENS):
             try:

@@ -246,7 +246,9 @@ async def test_an_asynchronous_append_is_not_taken_for_the_rest_of_the_last(auto
         await one.io.commit(log.file)
 
 
-async def test_nor_is_one_of_io_uring_right_after_an_fsync(autojump_clock, mount, monkeypatch, thread):
+async def test_an_io_uring_append_after_an_fsync_is_not_taken_for_the_rest_of_the_last(
+    autojump_clock, mount, monkeypatch, thread
+):
     """A mount that is not root's may see no system calls."""
     one, thread.call = mount(), b""
     monkeypatch.setattr(caller_syscalls, "read_proc", {"/proc/1/comm": b"iou-wrk-7\n"}.get)
@@ -286,7 +288,7 @@ async def test_a_full_request_right_behind_a_commit_is_refused_if_no_call_is_see
         await append(b"rest")
 
 
-async def test_but_not_after_what_shows_that_the_call_is_over(autojump_clock, mount, thread):
+async def test_a_full_request_behind_a_commit_is_accepted_once_the_last_call_is_over(autojump_clock, mount, thread):
     one, thread.count = mount(), b""
     obj, _, pages = await reader_of(one)
     logs = [await one.open(obj, APPEND) for _ in range(2)]

@@ -55,7 +55,7 @@ async def test_a_handler_raises_nothing_but_errno(raised, number, caplog):
 
 
 @pytest.mark.parametrize(("request_", "arguments"), [("getattr", [ROOT]), ("lookup", [ROOT, b"f"])])
-async def test_nor_does_a_short_cut(tmp_path, monkeypatch, request_, arguments):
+async def test_a_short_cut_raises_nothing_but_errno(tmp_path, monkeypatch, request_, arguments):
     with closing(ContentStore(tmp_path)) as store:
         operations = QunfsOperations(MetadataService(new_core(), SERVERS, random.Random(1).getrandbits), store)
         monkeypatch.setattr(Inodes, "fresh", None)

@@ -150,7 +150,7 @@ async def test_a_warm_open_takes_one_round_trip_at_any_depth_and_distance(pair, 
     assert await reader.round_trips(reader.read(path)) == 1
 
 
-async def test_so_does_an_open_of_another_path_than_the_last(pair):
+async def test_an_open_of_another_path_than_the_last_takes_one_round_trip(pair):
     reader, _ = pair
     paths = [b"t/%s/%s/f" % (one, other) for one in (b"a", b"b") for other in (b"x", b"y")]
     for path in paths:
@@ -161,7 +161,7 @@ async def test_so_does_an_open_of_another_path_than_the_last(pair):
     assert trips == 1
 
 
-async def test_so_does_an_open_of_a_missing_file(pair):
+async def test_an_open_of_a_missing_file_takes_one_round_trip(pair):
     reader, _ = pair
     await warm(pair)
 
@@ -173,7 +173,7 @@ async def test_so_does_an_open_of_a_missing_file(pair):
     assert await reader.round_trips(fail()) == 1
 
 
-async def test_so_does_an_open_of_a_path_that_repeats_a_name(pair):
+async def test_an_open_of_a_path_that_repeats_a_name_takes_one_round_trip(pair):
     reader, _ = pair
     reader.core.round_trip_s, path = 0.3, b"app/modules/a/modules/b/f"
     await warm(pair, path)
@@ -373,7 +373,7 @@ async def test_reading_a_listed_directory_takes_few_fetches(pair, blocks):
     assert blocks.fetched == 40
 
 
-async def test_so_does_reading_a_small_directory_by_name(pair, blocks):
+async def test_reading_a_small_directory_by_name_takes_few_fetches(pair, blocks):
     reader, writer = pair
     paths = {b"t/f%d" % number: bytes([number + 1]) * 100 for number in range(20)}
     for path, data in paths.items():

@@ -61,7 +61,7 @@ def test_a_program_that_may_not_truncate_empties_nothing(m, access):
 
 @needs_landlock
 @pytest.mark.parametrize("opens_first", [False, True])
-def test_nor_does_an_append_go_to_the_beginning_then(m, opens_first):
+def test_an_append_after_a_refused_truncation_goes_to_the_end(m, opens_first):
     (m / "f").write_bytes(b"precious")
     log = os.open(m / "f", os.O_WRONLY | os.O_APPEND) if opens_first else None
     truncate_in_sandbox(m / "f", os.O_WRONLY)
@@ -71,7 +71,7 @@ def test_nor_does_an_append_go_to_the_beginning_then(m, opens_first):
 
 
 @needs_landlock
-def test_nor_are_the_pages_of_a_mapping_lost(mappable):
+def test_a_refused_truncation_keeps_the_pages_of_a_mapping(mappable):
     (mappable / "f").write_bytes(b"precious")
     with open(mappable / "f", "r+b", 0) as file, mmap.mmap(file.fileno(), 0) as pages:
         pages[:3] = b"gra"

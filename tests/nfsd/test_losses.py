@@ -35,7 +35,7 @@ async def test_a_refused_write_is_a_loss_until_it_is_made_up_for(nfs, top, short
     assert await nfs.contents(ok(await nfs.lookup(top, b"conf")).handle) == b"abcdef"
 
 
-async def test_such_a_file_can_be_removed_while_it_is_open(nfs, top, short):
+async def test_a_file_with_a_loss_can_be_removed_while_it_is_open(nfs, top, short):
     ok(await nfs.rename(top, b"tmp", top, b".nfs0001"))
     ok(await nfs.remove(top, b".nfs0001"))
 

@@ -180,7 +180,7 @@ async def test_no_commit_falls_between_the_parts_of_an_append(autojump_clock, mo
     assert b"mine;half-way" in await two.get(obj)
 
 
-async def test_nor_does_one_that_has_waited_for_the_lock_behind_the_first_part(autojump_clock, mount, nursery):
+async def test_a_commit_that_has_waited_for_the_lock_does_not_split_an_append(autojump_clock, mount, nursery):
     one = mount()
     obj, handle = await appending_to(one)
     async with handle.file.lock:

@@ -122,7 +122,7 @@ async def test_the_room_of_a_removed_file_can_be_used_at_once(m, how):
     assert await m.get(handle.file.object) == BIG
 
 
-def test_so_can_its_inode(m):
+def test_the_inode_of_a_removed_file_can_be_used_at_once(m):
     made = []
     with refused(errno.ENOSPC):
         for obj in range(0x100, 0x10000, 0x100):

@@ -216,7 +216,7 @@ async def test_a_cut_does_not_explain_the_loss_of_what_was_synced(machine):
 
 
 @pytest.mark.parametrize("is_last", [False, True])
-async def test_nor_of_what_a_checkpoint_has_covered(machine, is_last):
+async def test_a_cut_does_not_explain_the_loss_of_what_a_checkpoint_has_covered(machine, is_last):
     obj = await machine.file(synced=False)
     await trio.sleep(0.03)
     await machine.store.syncing.checkpoint(is_last)
@@ -227,7 +227,7 @@ async def test_nor_of_what_a_checkpoint_has_covered(machine, is_last):
         await machine.m.get(obj)
 
 
-async def test_nor_later_damage(machine):
+async def test_a_cut_does_not_explain_later_damage(machine):
     before = await machine.file(synced=False)
     machine.cut()
     await trio.sleep(0.03)
@@ -249,7 +249,7 @@ async def test_a_copy_of_a_folder_in_use_has_had_no_cut(machine, tmp_path):
         await machine.m.get(obj)
 
 
-async def test_nor_has_one_that_was_put_back_in_place(machine):
+async def test_a_folder_that_was_put_back_in_place_has_had_no_cut(machine):
     obj = await machine.file(synced=False)
     os.truncate(machine.path(obj), 4)
     yesterday = time.time() - 86400
@@ -388,7 +388,7 @@ async def test_a_failed_fsync_is_not_forgotten_until_the_file_is_written_anew(ma
     await machine.m.io.fsync(await machine.m.open(obj, os.O_WRONLY | os.O_TRUNC))
 
 
-async def test_nor_is_one_in_the_background(machine):
+async def test_a_failed_fsync_in_the_background_is_not_forgotten(machine):
     obj = await machine.file()
     await machine.m.put(obj, b"more", 10)
     machine.failures.append(OSError(errno.EIO, "bad sector"))

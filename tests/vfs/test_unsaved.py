@@ -93,7 +93,7 @@ async def test_a_stronger_note_stays(mount, blocks):
     assert await rename(await after(one, mount), b"tmp", b"tmp.1") is nfsstat3.NFS3ERR_NOSPC
 
 
-async def test_so_does_one_that_another_mount_has_left(mount):
+async def test_a_note_that_another_mount_has_left_stays(mount):
     obj = (await writing(one := mount())).file.object
     await mount().service.note(ALICE, obj, loss=nfsstat3.NFS3ERR_NOSPC.value, author=1)
     assert await rename(await after(one, mount), b"tmp", b"tmp.1") is nfsstat3.NFS3ERR_NOSPC

@@ -126,7 +126,7 @@ def any_id_for_anybody() -> None:
     returns(private_ids.may_begin, True)
 
 
-@mutant("a nonce is one client's", IDS, f"{PRIVATE}::test_nor_with_its_nonce")
+@mutant("a nonce is one client's", IDS, f"{PRIVATE}::test_another_client_cannot_use_a_private_id_with_its_nonce")
 def any_nonce_for_anybody() -> None:
     """A lying replica passes a nonce on."""
     returns(private_ids.owner_of, 2, inside=admission.lease_refusal)

@@ -246,7 +246,7 @@ async def test_a_client_that_brings_a_lock_from_another_server_is_fenced(cluster
 
 
 @pytest.mark.parametrize("silence_s", [0, PATIENCE_S])
-async def test_so_is_one_whose_statd_has_ended_but_not_one_without_locks(cluster, autojump_clock, silence_s):
+async def test_a_client_whose_statd_has_ended_is_fenced_only_if_it_has_locks(cluster, autojump_clock, silence_s):
     async with cluster.serving(2) as (ann, _):
         await ann.lock(0, 1)
     async with cluster.serving(3) as (ann, bob):
@@ -269,7 +269,7 @@ async def test_a_slow_statd_is_waited_for_once(cluster, autojump_clock):
         assert arrival.is_recent
 
 
-async def test_so_is_one_that_comes_back_with_such_a_lock(cluster, autojump_clock, monkeypatch):
+async def test_a_client_that_comes_back_with_a_lock_of_another_server_is_fenced(cluster, autojump_clock, monkeypatch):
     def connect():
         at = trio.current_time()
         monkeypatch.setattr(ArrivalTime, "now", lambda: ArrivalTime(trio.current_time(), math.inf, at))

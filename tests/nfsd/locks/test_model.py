@@ -137,7 +137,7 @@ async def test_a_lost_lock_is_not_regained_under_the_claim_of_the_next_holder(wo
     assert [await holder.write(), await winner.write()] == [False, True]
 
 
-async def test_nor_is_one_that_its_client_has_not_shown_yet(world, holder):
+async def test_a_lost_lock_that_its_client_has_not_shown_yet_is_not_regained(world, holder):
     await miss_a_restart(world, holder.machine)
     winner = world.machines[1].programs[0]
     assert await winner.lock(0)
@@ -148,7 +148,7 @@ async def test_nor_is_one_that_its_client_has_not_shown_yet(world, holder):
 
 
 @pytest.mark.parametrize("is_back_in_time", [False, True])
-async def test_nor_is_one_whose_client_was_cut_off_between_two_reclaims(world, holder, is_back_in_time):
+async def test_a_lock_lost_between_two_reclaims_is_not_regained(world, holder, is_back_in_time):
     machine, loser, winner = holder.machine, holder.machine.programs[3], world.machines[1].programs[0]
     assert await loser.lock(1)
     loser.belief.is_reclaimed, loser.belief.may_be_lost = False, True
@@ -183,7 +183,7 @@ async def test_a_reclaim_that_crosses_a_downgrade_is_no_loss(world, holder):
     assert await holder.write()
 
 
-async def test_nor_is_one_that_overtakes_the_answer_to_an_offer(world, holder):
+async def test_a_reclaim_that_overtakes_the_answer_to_an_offer_is_no_loss(world, holder):
     waiter = world.machines[1].programs[0]
     assert await waiter.call(2, waiter.client(0).locking(block=True)) == BLOCKED
     waiter.machine.is_deaf = True  # The offer stays open.

@@ -254,7 +254,7 @@ def test_no_reply_has_what_its_client_may_not_read(rights: Rights, steps: int) -
     assert spy.found() == set()
 
 
-def test_the_same_messages_give_the_owner_everything() -> None:
+def test_the_messages_that_others_are_refused_give_the_owner_everything() -> None:
     """They are well formed, and the secrets would be seen."""
     stage, lease = _stage(5)
     spy = Spy(stage, ANYBODY, [USER], lease)

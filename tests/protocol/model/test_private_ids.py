@@ -40,7 +40,7 @@ def test_another_client_cannot_use_it(stage: DelegationHarness, theft: str) -> N
     assert Actor(stage, 1).do(MAKING).ok
 
 
-def test_nor_in_a_group(stage: DelegationHarness) -> None:
+def test_another_client_cannot_use_a_private_id_in_a_group(stage: DelegationHarness) -> None:
     other = stage.other
     assert other.do(chmod(ROOT, 0o777)).ok
     tickets = other.queue(ROOT, chmod(ROOT, 0o777), THEFTS["no nonce"])
@@ -48,7 +48,7 @@ def test_nor_in_a_group(stage: DelegationHarness) -> None:
     assert Actor(stage, 1).do(MAKING).ok
 
 
-def test_nor_with_its_nonce(stage: DelegationHarness) -> None:
+def test_another_client_cannot_use_a_private_id_with_its_nonce(stage: DelegationHarness) -> None:
     with pytest.raises(OperationRefused, match="nonce"):
         stage.other.do(MAKING)
 

@@ -204,7 +204,7 @@ def test_no_reader_finds_an_append_where_it_does_not_stay(holder, other, here):
             assert reading.result() + follower.read() == b"old theirs one"
 
 
-def test_nor_does_one_who_comes_while_the_append_is_committed(site, holder, other, here):
+def test_a_reader_that_comes_during_the_commit_finds_no_misplaced_append(site, holder, other, here):
     path, old = here / "log", os.urandom(50_000).hex()
     path.write_text(old)
     fsync(path)
@@ -223,7 +223,7 @@ def test_nor_does_one_who_comes_while_the_append_is_committed(site, holder, othe
         assert other.view(path).stat().st_size == len(old + " one")
 
 
-def test_nor_does_one_who_is_left_with_the_append_of_a_failed_close(site, holder, other, here):
+def test_a_reader_finds_no_misplaced_append_after_a_failed_close(site, holder, other, here):
     path = here / "conf"
     with ExitStack() as stack:
         with ExitStack() as while_full:
