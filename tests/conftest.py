@@ -10,6 +10,7 @@ import inspect
 import os
 import random
 from collections.abc import Generator
+from pathlib import Path
 from typing import Any, Final
 
 import pytest
@@ -17,7 +18,18 @@ import trio
 from hypothesis import HealthCheck, settings
 
 from tests.support.grouping import group_of
-from tests.support.tiers import COLLECTED, CURRENT, FULL, LONG, MARKS, QUICK, Tier, tier_of
+from tests.support.tiers import (
+    COLLECTED,
+    CURRENT,
+    FULL,
+    LONG,
+    MARKS,
+    QUICK,
+    TIMEOUTS_S,
+    Tier,
+    has_no_quick_test,
+    tier_of,
+)
 from tests.support.waiting_clock import WaitingClock
 
 COMPILED = bool(os.environ.get("QUNFS_TEST_COMPILED"))
@@ -32,6 +44,8 @@ if not COMPILED:
 elif not qunfs.native.active():
     raise pytest.UsageError("there is no compiled code of these sources: run ./scripts/setup")
 
+pytest.register_assert_rewrite(*(f"tests.support.{name}" for name in ("clusters", "fuse_mounts", "syscalls")))
+pytest_plugins = ["tests.support.repeat"]
 
 IN_PROCESS: Final = (
     "tests/system/contents/",
@@ -62,7 +76,7 @@ LONGEST: Final = (
     "tests/simulation/test_simulation.py",
     "tests/test_native.py",
     "tests/fsck/test_cluster.py",
-    "tests/nfsd/test_linux_",
+    "tests/system/mounting/test_linux_",
     "tests/mutants/",
     "tests/compat/rolling/",
     "tests/system/faults/test_liars_found_out.py",
@@ -70,7 +84,7 @@ LONGEST: Final = (
     "posix replicated",
     "tests/fuse_client/test_many_mounts.py",
     "tests/system/faults/test_running.py",
-    "tests/system/operations/test_end_to_end.py",
+    "tests/system/operations/",
     "tests/admin/test_membership_changes.py",
     "tests/deploy/",
     "tests/system/packaging/test_installed.py",
@@ -96,6 +110,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "pure: replaces or extends parts of modules that may be compiled")
+    config.addinivalue_line("markers", "sigalrm: uses SIGALRM, so its timeout needs a thread")
     for name in MARKS:
         config.addinivalue_line("markers", f"{name}(cases=None): first runs in the {name} tier")
     if worker := os.environ.get("PYTEST_XDIST_WORKER"):
@@ -152,6 +167,12 @@ def chosen_tier(config: pytest.Config) -> Tier:
     return LONG if named else QUICK
 
 
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare the quick tier the import of files without quick tests, which is slow in a fresh clone."""
+    is_test = collection_path.match("test_*.py")
+    return (is_test and chosen_tier(config) == QUICK and has_no_quick_test(collection_path)) or None
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None]:
     """Deselect tests above the chosen tier, and ``pure`` tests when testing compiled code.
@@ -167,6 +188,10 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
     config.hook.pytest_deselected(items=[item for item in items if not runs(item)])
     items[:] = filter(runs, items)
+    if config.option.timeout is None:
+        for item in items:
+            method = "thread" if item.get_closest_marker("sigalrm") else None
+            item.add_marker(pytest.mark.timeout(TIMEOUTS_S[tier_of(item)], method=method))
     if "PYTEST_XDIST_WORKER" in os.environ:
         items.sort(key=_turn)
 

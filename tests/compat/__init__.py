@@ -1,0 +1,1 @@
+"""Tests that the programs and data of earlier releases keep working."""

@@ -170,7 +170,7 @@ def compare(base, seed, calls, contents, *options):
                 (run(uid, top, *call, umask=umask), run(0, top, describe, call[1])) for top in (local, mount)
             )
             if found != expected and os.environ.get(HIDE_CALLERS) and uid and call[0] in (use, os.truncate):
-                # tests/system/posix/differences.py: a hidden member's write clears a set-gid bit that lets nobody execute.
+                # posix/differences.py: a hidden member's write clears a set-gid bit that lets nobody execute.
                 if int(before[0], 8) & 0o2010 == 0o2000:
                     shell(f"chmod g-s {call[1]}", local)
                 expected = expected[0], run(0, local, describe, call[1])

@@ -48,12 +48,20 @@ def in_container(body):
             print(f"in the container: {error!r}", flush=True)
         finally:
             os._exit(status)
-    os.read(ready[0], 1)
-    for table in ("uid_map", "gid_map"):
-        with open(f"/proc/{child}/{table}", "w") as file:
-            file.write(f"0 {USER} 1\n1 {FIRST} {COUNT}\n")
-    os.write(go[1], b"x")
-    assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
+    os.close(ready[1])
+    try:
+        if not os.read(ready[0], 1):
+            pytest.skip("the kernel refuses user namespaces")
+        for table in ("uid_map", "gid_map"):
+            Path(f"/proc/{child}/{table}").write_text(f"0 {USER} 1\n1 {FIRST} {COUNT}\n")
+    except PermissionError:
+        pytest.skip("this container lacks the user ids to map into a user namespace")
+    finally:
+        os.write(go[1], b"x")
+        status = os.waitpid(child, 0)[1]
+        for fd in (ready[0], *go):
+            os.close(fd)
+    assert os.waitstatus_to_exitcode(status) == 0
 
 
 def capable(user, capability, *command):

@@ -5,6 +5,7 @@ import mmap
 import os
 import threading
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -62,8 +63,10 @@ def test_the_components_of_an_open_are_asked_for_together(mounter, namespace):
     with ThreadPoolExecutor() as pool:
         try:
             reading = pool.submit(path.read_text)
-            eventually(lambda: sum(namespace.calls().values()) >= sum(before.values()) + 5)
-            assert namespace.calls()["dir.find"] == before.get("dir.find", 0) + 4
+            # The queries arrive in any order, and a dir.lookup also runs a getattr, so their sum proves nothing.
+            expected = Counter({"dir.find": 4, "dir.lookup": 1})
+            calls = eventually(lambda: Counter(namespace.calls()) - Counter(before), lambda calls: calls >= expected)
+            assert calls["dir.find"] == 4
         finally:
             namespace.go_on()
         assert reading.result(PATIENCE_S) == "text"

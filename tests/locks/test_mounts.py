@@ -91,6 +91,7 @@ def test_ranges_of_open_files(paths):
         ofd(other, fcntl.F_OFD_SETLK, fcntl.F_WRLCK)
 
 
+@pytest.mark.sigalrm
 @pytest.mark.parametrize("side", [0, 1])
 def test_a_wait_ends_by_a_signal_or_with_the_holder(paths, side):
     def ring(*_):

@@ -21,7 +21,7 @@ from qunfs.protocol.store.interface import MemoryRows, Overlay
 from tests.support import shelf
 from tests.support.programs import PATIENCE_S
 
-pytestmark = pytest.mark.pure
+pytestmark = [pytest.mark.sigalrm, pytest.mark.pure]
 
 VERSION = shelf.shelf._version
 X = id_of("shelf", "x")

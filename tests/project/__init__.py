@@ -1,0 +1,1 @@
+"""Tests of the manual, the import rules and the test suite itself."""

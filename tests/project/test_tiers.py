@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from qunfs.native import ROOT
-from tests.support.tiers import COLLECTED, FULL, LONG, MARKS, QUICK, case_of, tier_of
+from tests.support.tiers import COLLECTED, FULL, LONG, MARKS, QUICK, TIMEOUTS_S, case_of, has_no_quick_test, tier_of
 
 
 @pytest.fixture
@@ -30,6 +30,7 @@ def test_the_closest_mark_that_fits_counts():
     assert tier("test_d", pytest.mark.pure) == QUICK
 
 
+@pytest.mark.full
 def test_every_case_that_a_mark_names_exists(collected):
     """Otherwise a case was renamed, and has changed its tier unnoticed."""
     named = {
@@ -43,6 +44,7 @@ def test_every_case_that_a_mark_names_exists(collected):
     assert named - {(item.path, item.originalname, case_of(item)) for item in collected} == set()
 
 
+@pytest.mark.full
 def test_the_quick_tier_touches_every_folder(collected):
     assert {item.path.parent for item in collected if tier_of(item) == QUICK} == {
         item.path.parent for item in collected
@@ -59,3 +61,19 @@ def test_a_file_that_is_named_runs_whole_unless_a_tier_is_given():
     whole, full = listed(), listed("--full")
     assert set() < listed("--quick") < full < whole
     assert whole - full == listed("-m", "long")
+
+
+def test_every_package_has_a_folder_of_tests():
+    packages = [path.parent.name for path in ROOT.glob("qunfs/*/__init__.py")]
+    assert [name for name in packages if not any((ROOT / "tests" / name).rglob("test_*.py"))] == []
+
+
+def test_a_test_has_the_timeout_of_its_tier(request):
+    assert request.node.get_closest_marker("timeout").args == (TIMEOUTS_S[QUICK],)
+
+
+@pytest.mark.full
+def test_the_quick_tier_leaves_out_no_file_with_a_quick_test(collected):
+    assert [
+        path for path in {item.path for item in collected if tier_of(item) == QUICK} if has_no_quick_test(path)
+    ] == []

@@ -1,4 +1,6 @@
-"""The process behind a mount of the tests: ``python -m tests.support.fuse_process MOUNTPOINT CONTENTS [SOCKET] [OPTION=VALUE]``.
+"""The process behind a mount of the tests.
+
+Usage: ``python -m tests.support.fuse_process MOUNTPOINT CONTENTS [SOCKET] [OPTION=VALUE]``
 
 Writes "ready" when mounted.  Without a socket the namespace is in the process.  SIGTERM cancels, as Ctrl-C would.
 With ``frozen=1`` the clock of the mount's caches all but stands still.  ``clock=FILE`` then lets a test advance

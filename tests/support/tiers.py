@@ -4,7 +4,9 @@ A test is quick unless it or its module has the mark ``full`` or ``long``.  The 
 ``full(cases=["b=1"])`` applies only to the parametrized cases with those ids.
 """
 
+import re
 from enum import IntEnum
+from pathlib import Path
 
 import pytest
 
@@ -20,6 +22,10 @@ class Tier(IntEnum):
 
 QUICK, FULL, LONG = Tier
 MARKS = {tier.name.lower(): tier for tier in Tier}
+TIMEOUTS_S = {QUICK: 300, FULL: 1800, LONG: 5400}
+"""Time after which one test counts as hung, including its fixtures."""
+COLLECTED = pytest.StashKey[list[pytest.Item]]()
+"""Stash key for all collected tests, before any are deselected by tier."""
 CURRENT = "QUNFS_TEST_TIER"
 """The environment variable that names the running test's tier."""
 
@@ -37,5 +43,7 @@ def tier_of(item: pytest.Item) -> Tier:
     return MARKS[applying[0].name] if applying else QUICK
 
 
-COLLECTED = pytest.StashKey[list[pytest.Item]]()
-"""Stash key for all collected tests, before any are deselected by tier."""
+def has_no_quick_test(path: Path) -> bool:
+    """Return whether a file's text shows that the quick tier need not import it."""
+    text = path.read_bytes()
+    return b"mark.quick" not in text and bool(re.search(rb"^pytestmark = \[?\s*pytest.mark.(full|long)\b", text, re.M))

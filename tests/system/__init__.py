@@ -1,0 +1,1 @@
+"""Tests of the whole product, with real processes, kernels and programs."""

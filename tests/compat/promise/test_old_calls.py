@@ -23,7 +23,7 @@ from qunfs.protocol.model.classify import Proof
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind, ObjectHistorySet
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
-from tests.support.client_rounds import RECORD, TAKEN, A, Q, new_client
+from tests.protocol.rounds import RECORD, TAKEN, A, Q, new_client
 from tests.support.damage import N, bench_on
 from tests.support.local_qu import START_NS, LocalQu
 from tests.support.reactors import PeerFactory

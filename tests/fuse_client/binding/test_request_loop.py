@@ -15,6 +15,8 @@ import trio.testing
 from qunfs.fuse_client.binding import request_loop
 from qunfs.fuse_client.binding.request_loop import TICK_S, ReadLock, ReadWatchdog, RequestWait
 
+pytestmark = pytest.mark.sigalrm
+
 
 @pytest.fixture
 def pipe() -> Iterator[tuple[int, int]]:

@@ -1,4 +1,7 @@
-"""Search for what keeps a correct client that is alone busy: ``python -m tests.protocol.adversaries.alone -b 1 --seeds 100``."""
+"""Search for what keeps a correct client that is alone busy.
+
+Usage: ``python -m tests.protocol.adversaries.alone -b 1 --seeds 100``
+"""
 
 import argparse
 import json

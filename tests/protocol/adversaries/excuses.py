@@ -1,4 +1,6 @@
-"""Framers with excuses, in more kinds of worlds: ``python -m tests.protocol.adversaries.excuses --seconds 60`` samples them.
+"""Framers with excuses, in more kinds of worlds.
+
+Usage: ``python -m tests.protocol.adversaries.excuses --seconds 60``
 
 An excuse is a reply that a correct server might give too, so that a client may fail to hold it against the liar.
 """

@@ -1,4 +1,6 @@
-"""Liars that frame correct servers before a client that is alone: ``python -m tests.protocol.adversaries.framing -b 1 2 3``.
+"""Liars that frame correct servers before a client that is alone.
+
+Usage: ``python -m tests.protocol.adversaries.framing -b 1 2 3``
 
 A liar has two ways into a dispute with a correct server: to spoil the MAC that is meant for it, and to complain of its
 MAC.  These liars get into disputes and then keep the client busy with rounds that tell it little.  They go by the

@@ -12,7 +12,7 @@ from qunfs.protocol.client.delay_budget import ALLOWED_S, ALLOWED_SHARE
 from qunfs.protocol.client.quorum_rpc import PROBE_MIN_S, SETTLE_MIN_S, QuorumRpc
 from qunfs.protocol.model.messages import BODY_HEADER, Type
 from qunfs.protocol.model.quorum import threshold
-from tests.support.client_rounds import AnyQuorum
+from tests.protocol.rounds import AnyQuorum
 
 pytestmark = pytest.mark.pure
 

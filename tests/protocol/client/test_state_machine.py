@@ -12,9 +12,9 @@ from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind, ReplicaHistor
 from qunfs.protocol.model.messages import Culled, QueryReply, QueryResult, Shown, Status, UpdateReply
 from qunfs.protocol.model.operation import Code, Credentials, Operation
 from qunfs.protocol.model.quorum import servers_of
+from tests.protocol.rounds import RECORD, RIVAL, TAKEN, Q, Round, new_client
 from tests.protocol.talk import Talk
 from tests.simulation.scripted import A, B, C, Scripted
-from tests.support.client_rounds import RECORD, RIVAL, TAKEN, Q, Round, new_client
 from tests.support.ledgers import LEDGER, pack, unpack
 from tests.support.records import barrier_at, history_of, method_at
 

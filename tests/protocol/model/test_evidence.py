@@ -24,8 +24,8 @@ from qunfs.protocol.model.quorum import servers_of, threshold
 from qunfs.protocol.replica.object_sync import Synchroniser
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
+from tests.protocol.rounds import RECORD, RIVAL, TAKEN, Round, new_client
 from tests.simulation.scripted import A, B, Scripted
-from tests.support.client_rounds import RECORD, RIVAL, TAKEN, Round, new_client
 from tests.support.harness import CREDENTIALS
 from tests.support.ledgers import LEDGER, SIMULATED, pack
 from tests.support.records import history_of, method_at

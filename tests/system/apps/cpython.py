@@ -1,8 +1,8 @@
 """CPython's own tests of what uses a file system, on a mount and on a plain directory.
 
-``python -m tests.system.apps.cpython`` makes a cluster, runs all of them on a mount of it and on a directory beside it, and
-says in what the results differ; exit code 0: in nothing that is not listed here.  It takes some minutes.  With names of
-test modules it runs those; ``--short`` leaves out what takes long, as ``./scripts/test`` does.
+``python -m tests.system.apps.cpython`` makes a cluster, runs all of them on a mount of it and on a directory beside it,
+and says in what the results differ; exit code 0: in nothing that is not listed here.  It takes some minutes.  With
+names of test modules it runs those; ``--short`` leaves out what takes long, as ``./scripts/test`` does.
 """
 
 import argparse

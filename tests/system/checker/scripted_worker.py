@@ -1,4 +1,6 @@
-"""A program that makes the calls it is told to: ``python -m tests.system.checker.scripted_worker FOLDER MOUNT SEED HISTORY``.
+"""A program that makes the calls it is told to.
+
+Usage: ``python -m tests.system.checker.scripted_worker FOLDER MOUNT SEED HISTORY``
 
 Each line of its input is a JSON list of a call's kind, its target and further arguments.
 """

@@ -1,7 +1,7 @@
 """A TCP relay with limited bandwidth and a delay.  It needs no privileges.
 
-``python -m tests.system.checker.slow_link PORTS qunfs mount ...`` runs a mount whose connections all pass through the relay.
-PORTS is :attr:`SlowLink.ports` as JSON.
+``python -m tests.system.checker.slow_link PORTS qunfs mount ...`` runs a mount whose connections all pass through the
+relay. PORTS is :attr:`SlowLink.ports` as JSON.
 """
 
 import contextlib

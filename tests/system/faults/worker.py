@@ -1,8 +1,10 @@
-"""A client process: ``python -m tests.system.faults.worker DIR --name NAME ...`` works on trees and counters in several tasks.
+"""A client process that works on trees and counters in several tasks.
 
-It tells on standard output what :mod:`tests.system.faults.history` hears.  On standard input it is told ``go NUMBER``, up to
-which operation it may go, and asked ``ask TOKEN SERVER``, which it answers as soon as that server has told it which
-process it is; ``how`` has it write to standard error how it is.  It works no longer than its input is open.
+Usage: ``python -m tests.system.faults.worker DIR --name NAME ...``
+
+It tells on standard output what :mod:`tests.system.faults.history` hears.  On standard input it is told ``go NUMBER``,
+up to which operation it may go, and asked ``ask TOKEN SERVER``, which it answers as soon as that server has told it
+which process it is; ``how`` has it write to standard error how it is.  It works no longer than its input is open.
 """
 
 import argparse

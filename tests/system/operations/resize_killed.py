@@ -1,4 +1,7 @@
-"""``python -m tests.system.operations.resize_killed STEP WORDS...`` runs the command line, and gets SIGKILL after a durable step."""
+"""Run the command line, and send it SIGKILL after a durable step.
+
+Usage: ``python -m tests.system.operations.resize_killed STEP WORDS...``
+"""
 
 import os
 import signal

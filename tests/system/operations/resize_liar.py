@@ -1,4 +1,6 @@
-"""``python -m tests.system.operations.resize_liar DIR SERVER KIND BLOCK_KIND TALLY`` puts liars in the place of a server of the last set.
+"""Put liars in the place of a server of the last set.
+
+Usage: ``python -m tests.system.operations.resize_liar DIR SERVER KIND BLOCK_KIND TALLY``
 
 The file TALLY grows with each block that the liar is given or asked for.
 """

@@ -1,4 +1,7 @@
-"""``python -m tests.system.operations.resize_users SOCKET HISTORIES`` runs the programs of the clients' machine, as a test tells it."""
+"""Run the programs of the clients' machine, as a test directs.
+
+Usage: ``python -m tests.system.operations.resize_users SOCKET HISTORIES``
+"""
 
 import fcntl
 import os

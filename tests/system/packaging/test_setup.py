@@ -60,6 +60,15 @@ def test_tools_and_compilation_come_only_after_the_demo(checkout: Path) -> None:
     assert "pip" not in set_up(checkout, "--for-demo")[1] + set_up(checkout)[1]
 
 
+@pytest.mark.parametrize("after_the_demo", [False, True])
+def test_the_quick_tier_compiles_nothing_and_builds_pyfuse3_once(checkout: Path, after_the_demo: bool) -> None:
+    calls = set_up(checkout, "--for-demo")[1] if after_the_demo else ""
+    calls += set_up(checkout, "--for-quick-tests")[1]
+    assert (calls.count("--wheel-dir"), calls.count("--no-compile"), calls.count("build-native")) == (1, 1, 0)
+    assert "pip" not in set_up(checkout, "--for-demo")[1] + set_up(checkout, "--for-quick-tests")[1]
+    assert "build-native\n" in set_up(checkout, "--for-tests")[1]
+
+
 def test_pure_skips_the_compilation(checkout: Path) -> None:
     assert "build-native" not in set_up(checkout, QUNFS_PURE="1")[1]
 

@@ -24,7 +24,6 @@ from qunfs.block_server.supervisor import block_pid, require_running
 from qunfs.cluster import config_updates, keys
 from qunfs.cluster.file import text_of
 from qunfs.host import processes
-from qunfs.metrics.address import parse
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import temporary_replicas
 from tests.support.commands import ASYNC, PATIENCE_S, fits, here, restart, restart_with_a_wrong_clock, told
@@ -171,12 +170,6 @@ def test_metrics_are_off_by_default_and_a_port_clash_only_warns(monkeypatch: pyt
         restart(made, 0, "--metrics", str(taken.getsockname()[1]))
         assert "WARNING no metrics: cannot listen" in log.read_text()
         assert here("status", made.directory, "--check", "--timeout", 60)[0] == 0
-
-
-def test_addresses() -> None:
-    assert [parse(text, 3) for text in ("9470", "[::]:9470+")] == [("127.0.0.1", 9470), ("::", 9473)]
-    for text in ("", "host", "70000", ":9470"):
-        assert here("up", "c", "--metrics", text)[0] == 2
 
 
 @pytest.fixture
