@@ -7,7 +7,7 @@ from qunfs.dump import lines as dump
 from qunfs.net import handshake
 from qunfs.nfsd.locks import monitor_list
 from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
-from qunfs.protocol.store import migration, versions
+from qunfs.protocol.store import versions
 from qunfs.registers import table as registers
 from qunfs.server import journal as replica_log
 from qunfs.snapshots import catalog
@@ -16,9 +16,10 @@ from qunfs.vfs import journal as mount_journal
 
 def formats() -> dict[str, str]:
     """Return a map from each kind of data to the format identifier that this release writes."""
+    older = ", ".join(map(str, range(OLDEST, PROTOCOL)))
     return {
-        "wire": _text(handshake.GREETING) + (f" (also speaks {OLDEST})" if OLDEST < PROTOCOL else ""),
-        "replica data": f"{_text(versions.FORMAT)} (takes over {_text(migration.RELEASED_FORMAT)})",
+        "wire": _text(handshake.GREETING) + (f" (also speaks {older})" if older else ""),
+        "replica data": f"{_text(versions.FORMAT)} (takes over {', '.join(map(_text, versions.OLDER_FORMATS))})",
         "replica log": _text(replica_log.MAGIC),
         "registers": _text(registers.FORMAT),
         "blocks": blocks.FORMAT,

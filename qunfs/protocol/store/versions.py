@@ -97,6 +97,8 @@ _FORMAT_5: Final = b"qunfs 5 "
 """An older format that needs no conversion.  Releases that use it would mistake a record on nine objects for damage."""
 _FORMAT_4: Final = b"qunfs 4 "
 """An older format whose rows need no conversion.  Its log was written without a byte limit on old versions."""
+OLDER_FORMATS: Final = (RELEASED_FORMAT, _FORMAT_4, _FORMAT_5)
+"""The formats that are converted when a store is opened."""
 _GENESIS_DIGEST_BYTES: Final = 16
 _META: Final = b"m"
 _NOTE: Final = b"n"
@@ -148,7 +150,7 @@ class VersionStore(PruningObjectCache):
             self._replay()
             self._checkpoint([(_META, expected)], True)
             self._rows, self._bytes_per_kept = rows, BYTES_PER_KEPT
-        elif not found.startswith((FORMAT, _FORMAT_5, _FORMAT_4, RELEASED_FORMAT)):
+        elif not found.startswith((FORMAT, *OLDER_FORMATS)):
             raise StorageError(
                 "the stored data was made by another release of qunfs: use that release, or make a new cluster"
             )
