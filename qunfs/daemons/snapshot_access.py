@@ -13,6 +13,7 @@ import trio
 
 from qunfs.admin.contents import catalog_of, snapshot_client
 from qunfs.base.exception_groups import main_error
+from qunfs.base.quantities import warn_on_stderr
 from qunfs.blocks.cache import DISK_BYTES
 from qunfs.blocks.client import BlockClient
 from qunfs.cluster import Cluster
@@ -88,7 +89,11 @@ class OpenedSnapshot:
 
 @contextlib.asynccontextmanager
 async def open_snapshot(
-    cluster: Cluster, client: str, name: str, warn: Callable[[str], None], cache_bytes: int = DISK_BYTES
+    cluster: Cluster,
+    client: str,
+    name: str,
+    warn: Callable[[str], None] = warn_on_stderr,
+    cache_bytes: int = DISK_BYTES,
 ) -> AsyncIterator[OpenedSnapshot]:
     """Open the snapshot that ``name`` selects: an id, a label, "latest" or "all".  Raises LocalError."""
     snapshot_client(cluster, client)

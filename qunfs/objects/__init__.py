@@ -8,7 +8,6 @@ of a method, and :class:`Refusal` ends the call with an NFS status.  ``attribute
 ``rename`` and ``xattr`` implement the NFSv3 procedures, whose client side is in :mod:`qunfs.nfs`.
 """
 
-from qunfs.compat.old_names import attributes_of
 from qunfs.objects import (
     attributes,
     contents,
@@ -31,7 +30,6 @@ from qunfs.objects import (
 )
 from qunfs.objects.registry import REGISTRY
 
-__getattr__ = attributes_of(__name__)
 __all__ = [
     "REGISTRY",
     "annex",

@@ -11,7 +11,3 @@ and the client then repairs the object or retries.  Comments that cite a section
 The code uses no I/O, clock, randomness or threads.  Time and randomness come in as arguments, and messages go out as
 return values.  The caller must persist the state before it sends them.  See docs/internals/protocol.md.
 """
-
-from qunfs.compat.old_names import attributes_of
-
-__getattr__ = attributes_of(__name__)

@@ -162,7 +162,11 @@ class Restore:
         self.done: Final = RestoreResult()
 
     async def run(
-        self, path: Path, along: list[int], to: Path | None, approve: Callable[[Plan], Awaitable[bool]] | None = None
+        self,
+        path: Path,
+        along: list[int],
+        to: Path | None = None,
+        approve: Callable[[Plan], Awaitable[bool]] | None = None,
     ) -> RestoreResult:
         """Restore ``path`` from the snapshot, in place or at ``to``, unless ``approve`` rejects the plan.
 

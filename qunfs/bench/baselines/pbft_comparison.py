@@ -12,7 +12,7 @@ from qunfs.bench.workloads.counters.counter import Load
 
 
 def in_turns(
-    system: System, servers: Servers, group: pbft.Group, load: Load, timing: Timing, tell: Tell
+    system: System, servers: Servers, group: pbft.PbftCluster, load: Load, timing: Timing, tell: Tell
 ) -> list[Figures]:
     """Measure Q/U and PBFT alternately, and return both result records.
 

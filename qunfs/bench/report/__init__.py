@@ -7,7 +7,3 @@
   numbers.
 * ``html_page`` assembles the self-contained report.
 """
-
-from qunfs.compat.old_names import attributes_of
-
-__getattr__ = attributes_of(__name__)

@@ -11,7 +11,3 @@ Read ``state_machine`` first.  Its ``Client`` runs each operation as a generator
 A set of servers is usually an ``int`` bitmap.  A *liar* is a malevolent (Byzantine) server, and "b+1 servers" means
 more servers than can lie. docs/internals/protocol.md gives the rules and their reasons.
 """
-
-from qunfs.compat.old_names import attributes_of
-
-__getattr__ = attributes_of(__name__)

@@ -12,7 +12,3 @@ Start at :mod:`state_machine`, whose ``Replica`` turns each received message int
 Of ``n`` servers, ``t`` may be faulty, and ``b`` of those Byzantine.  So any b+1 servers include a correct one.  A
 *repairable set* has enough servers to share a correct one with every quorum.  Sets of servers are passed as bit masks.
 """
-
-from qunfs.compat.old_names import attributes_of
-
-__getattr__ = attributes_of(__name__)

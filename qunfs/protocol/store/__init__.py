@@ -10,7 +10,3 @@ package ``qunfs.server`` implements on disk.  ``VersionStore`` implements ``Stor
 :mod:`.layout` lists the keys of all rows.  In identifiers, to *rest* is to prune and compact an idle object, to *bury*
 is to replace a removed object by a tombstone, and rows *wait* while they are in memory until the next checkpoint.
 """
-
-from qunfs.compat.old_names import attributes_of
-
-__getattr__ = attributes_of(__name__)
