@@ -1,6 +1,7 @@
 """Which names a release defines, and which of them are promised with their parameters."""
 
 import ast
+import inspect
 import re
 from importlib import import_module
 from pkgutil import resolve_name
@@ -25,6 +26,8 @@ def defined(tree):
         if file.name != "__main__.py":
             module = ".".join(file.relative_to(tree).with_suffix("").parts).removesuffix(".__init__")
             names = {name for statement in ast.parse(file.read_text()).body for name in _bound_by(statement)}
+            if "__all__" in names and not is_package(module):
+                names.update(import_module(module).__all__)
             found[module] = " ".join(sorted(name for name in names if name[0] != "_"))
     return found
 
@@ -51,6 +54,21 @@ def missing(by_module):
             yield module
         else:
             yield from (f"{module}.{name}" for name in names.split() if not hasattr(found, name))
+
+
+def calls(by_module):
+    """Return, by module, the lines of its functions and classes, with all their members and parameters."""
+    found = {}
+    for module, names in by_module.items():
+        lines = described(f"{module}:{name}" for name in names.split() if _is_code(module, name))
+        found[module] = {name.partition(":")[2]: signatures.without_values(line) for name, line in lines.items()}
+    return found
+
+
+def _is_code(module, name):
+    found = getattr(import_module(module), name)
+    is_ours = str(getattr(found, "__module__", "")).startswith(PACKAGES)
+    return is_ours and (inspect.isclass(found) or inspect.isroutine(found))
 
 
 def exported(modules):

@@ -15,8 +15,9 @@ def main(tree, release, out):
     out.mkdir()
     docs = [page.read_text() for page in (tree / "README.md", *sorted((tree / "docs").rglob("*.md")))]
     defined = names.defined(tree)
-    if release in records.WITH_INNER_NAMES:
-        records.write(out / "names.json", defined)
+    records.write(out / "names.json", defined)
+    records.write(out / "calls.json", names.calls(defined))
+    if release in records.WITHOUT_API:
         exported = names.exported(defined) + names.needed()
     else:
         exported = names.exported(filter(names.is_package, defined))

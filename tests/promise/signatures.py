@@ -26,7 +26,7 @@ class Source(str):
 def written(value):
     """The same text in every process; ``...`` for a value that has none."""
     if isinstance(value, enum.Enum):
-        return f"{type(value).__name__}.{value.name}"
+        return f"{type(value).__name__}.{value.name}" if value.name else f"{type(value).__name__}({value.value})"
     if isinstance(value, set | frozenset):
         return f"set([{', '.join(sorted(map(written, value)))}])"
     if hasattr(value, "_field_defaults"):  # a field that is added with a default changes nothing
@@ -102,7 +102,7 @@ def _member_lines(name, cls):
 
 
 def _set_by_init(cls):
-    code = getattr(vars(cls).get("__init__"), "__code__", None)
+    code = getattr(inspect.unwrap(vars(cls).get("__init__")), "__code__", None)
     steps = list(dis.get_instructions(code)) if code else []
     return {b.argval for a, b in pairwise(steps) if b.opname == "STORE_ATTR" and _ends_with_self(a.argval)}
 
@@ -110,6 +110,19 @@ def _set_by_init(cls):
 def _ends_with_self(loaded):
     """From Python 3.13 on, one instruction may load two variables."""
     return (loaded[-1:] if isinstance(loaded, tuple) else (loaded,)) == ("self",)
+
+
+def without_values(line):
+    """Return a line without the values of constants and defaults."""
+    kind, opened, rest = line.partition("(")
+    if kind.startswith("="):
+        return "value"
+    if not opened:
+        return line
+    arguments, hidden = ast.parse(f"def f({rest}: pass").body[0].args, ast.Constant(...)
+    arguments.defaults = [hidden] * len(arguments.defaults)
+    arguments.kw_defaults = [each and hidden for each in arguments.kw_defaults]
+    return f"{kind}({ast.unparse(arguments)})"
 
 
 def _parse(parameters):

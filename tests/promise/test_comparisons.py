@@ -5,7 +5,7 @@ from typing import Annotated
 import pytest
 import typer
 
-from tests.promise import commands, keys, names, scenario, signatures
+from tests.promise import commands, inner, keys, names, scenario, signatures
 from tests.promise.records import read
 
 HEAD = "from dataclasses import dataclass\nfrom enum import Enum\nfrom typing import NamedTuple\n"
@@ -63,6 +63,11 @@ def test_a_changed_function_of_the_product_is_reported(monkeypatch: pytest.Monke
 def test_a_lost_name_or_module_is_reported() -> None:
     recorded = {"qunfs.cluster": "load lost", "qunfs.lost": ""}
     assert list(names.missing(recorded)) == ["qunfs.cluster.lost", "qunfs.lost"]
+
+
+def test_a_lost_inner_method_or_parameter_is_reported() -> None:
+    lines = {"Room": "class(size, around=...)", "Room.give": "def(amount)", "Room.lost": "def()"}
+    assert list(inner.broken({"qunfs.nfsd.room": lines})) == ["qunfs.nfsd.room.Room.give", "qunfs.nfsd.room.Room.lost"]
 
 
 def entries_of(function):

@@ -28,6 +28,9 @@ def test_the_driver_is_found_in_its_old_place_too() -> None:
         "import qunfs.protocol.errors; qunfs.protocol.errors.LocalError",
         "from fuse_client.turns import Turns",
         "import bench.mail",
+        "import qunfs.server.service; from qunfs.protocol.model.messages import AskNews",
+        "import qunfs.delegation.holder; from qunfs.delegation.conflicts import removed_by",
+        "import qunfs.server.service; from qunfs.protocol.replica import Replica",
         "from bench import mail, lies",
         "import server.service, qunfs.server.service as new; assert server.service is new",
         "import qunfs.server.service; import server.store as old; assert old is qunfs.server.store",
@@ -44,6 +47,14 @@ def test_what_is_patched_under_an_old_name_is_patched_where_it_is_used() -> None
     real = client.no_quorum
     with patch("qunfs.net.driver.no_quorum") as patched:
         assert client.no_quorum is patched
+    assert client.no_quorum is real
+
+
+def test_undoing_a_monkeypatch_under_an_old_name_restores_the_value() -> None:
+    real = client.no_quorum
+    with pytest.MonkeyPatch.context() as patching:
+        patching.setattr("qunfs.net.driver.no_quorum", None)
+        assert client.no_quorum is None
     assert client.no_quorum is real
 
 

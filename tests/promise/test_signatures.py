@@ -5,15 +5,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.promise import commands, exceptions, keys, names, signatures
-from tests.promise.records import RELEASES, WITH_INNER_NAMES, read
+from tests.promise import commands, exceptions, inner, keys, names, signatures
+from tests.promise.records import RELEASES, read
 
 TREE = Path(__file__).parents[2]
 each_release = pytest.mark.parametrize("release", RELEASES)
 
 
 def test_every_release_is_recorded() -> None:
-    assert {"4934f9b", "51d6617", "7074c879", "9489ef97"} <= set(RELEASES)
+    assert {"4934f9b", "51d6617", "7074c879", "9489ef97", "734cec41"} <= set(RELEASES)
 
 
 @each_release
@@ -37,6 +37,24 @@ def test_every_call_of_what_is_shown_or_exported_binds_the_same(release: str) ->
     assert sorted(signatures.breaks(recorded, today)) == exceptions.of(release, exceptions.PYTHON)
 
 
-@pytest.mark.parametrize("release", WITH_INNER_NAMES)
+@each_release
 def test_every_inner_name_is_in_its_old_place(release: str) -> None:
-    assert list(names.missing(read(release, "names"))) == []
+    allowed = exceptions.inner(release, exceptions.REMOVED)
+    assert [name for name in names.missing(read(release, "names")) if name not in allowed] == []
+
+
+@pytest.mark.pure
+@each_release
+def test_every_inner_member_and_parameter_is_kept(release: str) -> None:
+    allowed = exceptions.inner(release, exceptions.CHANGED)
+    assert {name: how for name, how in inner.broken(read(release, "calls")).items() if name not in allowed} == {}
+
+
+@pytest.mark.pure
+def test_every_inner_exception_is_needed() -> None:
+    for part, record, find in (
+        (exceptions.REMOVED, "names", names.missing),
+        (exceptions.CHANGED, "calls", inner.broken),
+    ):
+        listed = {name for release in RELEASES for name in exceptions.inner(release, part)}
+        assert listed == {name for release in RELEASES for name in find(read(release, record))}
