@@ -18,6 +18,9 @@ From 9489ef97 on, the replicated cluster was filled on one server and then resiz
 before the resize and one from after it. In seen.json, ``snapshots`` is their listing, and ``snapshot_trees`` has
 their files.
 
+From 734cec41 on, the client ann is confined to ./volume, where ./volume/plans has an ACL and a default ACL.  Server 5
+of the local cluster came from a card, and ``spare`` has the keys of another card, ``spare.card``, that is not used yet.
+
 The archive of 51d6617 has no chain in flight, nothing of a second client, and no small writes to large files.
 """
 
@@ -67,11 +70,12 @@ assert len(JournalFile(pathlib.Path(sys.argv[1])).backlog().entries) >= 9, "the 
 """
 LIST_HOST = """
 import ipaddress, pathlib, sys
-from qunfs.nfsd.locks.monitor_list import MonitorList
+from qunfs.nfsd.locks import monitor_list
 from qunfs.nfsd.locks.owners import Host, Quota
 
-hosts = {Host(ipaddress.ip_address("192.0.2.7"), b"ann\\xff")}
-MonitorList(pathlib.Path(sys.argv[1]), Quota("hosts", 9, 9)).write(hosts)
+host = Host(ipaddress.ip_address("192.0.2.7"), b"ann\\xff")
+boot = [monitor_list.BootId()] if hasattr(monitor_list, "BootId") else []
+monitor_list.MonitorList(pathlib.Path(sys.argv[1]), Quota("hosts", 9, 9)).add(host, *boot)
 """
 
 
@@ -87,6 +91,7 @@ class Release:
         (packages,) = place.glob("env/lib/*/site-packages")
         (packages / "release.pth").write_text(f"{source}\n{sysconfig.get_path('purelib')}\n")
         self.can_resize = (source / "qunfs/resize").is_dir()
+        self.can_share = (source / "qunfs/cluster/cards.py").exists()
         self.python = place / "env/bin/python"
         self.qunfs = (self.python, "-m", "qunfs.cli.main")
         self.how = {"cwd": "/", "env": os.environ | {"QUNFS_PURE": "1", "PYTHONPATH": ""}}
@@ -209,6 +214,26 @@ def resize_between_snapshots(release, directory, point):
     return {"snapshots": json.loads(listing)["snapshots"], "snapshot_trees": trees}
 
 
+def replace_by_card(release, directory):
+    """Give server 5 the keys of a card, and make a spare card for its address."""
+    host, port = cluster.load(directory).servers[5].addresses[0]
+    for folder in (directory, directory.with_name("spare")):
+        card = subprocess.check_output([*release.qunfs, "card", folder, f"{host}:{port}"], **release.how)
+        folder.with_suffix(".card").write_bytes(card)
+    release("server", "replace", directory, "5", "--address", directory.with_suffix(".card"))
+    release("accept", directory, directory / "cluster.toml", "--yes")
+
+
+def share(release, directory, point):
+    """Add a volume that has a directory with ACLs, and a file that has inherited one."""
+    release("client", "add", directory, "ann", "--volume", "/volume")
+    with release.mounted(directory, point):
+        plans = point / "volume/plans"
+        plans.mkdir()
+        subprocess.run(["setfacl", "-m", "o::rwx,u:1234:rx,d:u:1234:r", plans], check=True)
+        (plans / "next").write_text("draft")
+
+
 def await_gathering(here, journal):
     def gathers():
         (here / "probe").mkdir()
@@ -315,10 +340,14 @@ def make(release, kind, place, point):
     if kind == "local":  # so cluster.toml is one after changes of members
         release("client", "remove", directory, "client-3")
         release("server", "replace", directory, "5")
+        if release.can_share:
+            replace_by_card(release, directory)
     try:
         release("up", directory)
         with release.mounted(directory, point):
             fill(point, kind)
+        if release.can_share:
+            share(release, directory, point)
         with nfs_server(release.qunfs, directory, "client-1", **release.how) as call:
             seen["handles"] = held_handles(call)
         if resizes:

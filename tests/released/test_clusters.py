@@ -27,7 +27,7 @@ from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, needs_fu
 
 pytestmark = needs_fuse
 
-COMMITS = ("51d6617", "7074c879", "f5e91829", "9489ef97")
+COMMITS = ("51d6617", "7074c879", "f5e91829", "9489ef97", "734cec41")
 """All but f5e91829 are releases."""
 AT = 300_000
 """In the second block of a file."""
@@ -149,6 +149,23 @@ def test_a_file_with_unsaved_writes_replaces_no_other(old):
         written.unlink()
 
 
+@pytest.mark.parametrize("old", ["734cec41-local", "734cec41-replicated"], indirect=True)
+def test_a_client_stays_in_its_volume_and_new_files_inherit_the_acl(old):
+    name = "system.posix_acl_access"
+    with mounted(old.directory, "--client", "ann") as point:
+        assert os.listdir(point) == ["plans"]
+        (point / "plans/new").touch()
+        assert os.getxattr(point / "plans/new", name).hex() == old.seen["tree"]["./volume/plans/next"]["xattrs"][name]
+
+
+def test_a_card_and_its_waiting_keys_make_a_server(tmp_path):
+    unpack("734cec41", tmp_path, "local/spare", "local/spare.card")
+    spare = tmp_path / "local/spare"
+    done("init", tmp_path / "new", "-b", "0", "--servers", spare.with_suffix(".card"))
+    done("accept", spare, tmp_path / "new/cluster.toml", "--yes")
+    assert cluster.load(spare).is_here(0)
+
+
 def test_the_journals_have_what_they_are_kept_for(tmp_path):
     """Each is of format 2, and the local one ends with the note of a chain of several updates."""
     unpack("7074c879", tmp_path, "--wildcards", "*/client-1/contents/journal")
@@ -174,7 +191,7 @@ def test_9489ef97_has_the_formats_that_it_released(tmp_path, name, mark):
     assert mark in (tmp_path / name).read_bytes()
 
 
-@pytest.mark.parametrize("commit", ["7074c879", "9489ef97"])
+@pytest.mark.parametrize("commit", ["7074c879", "9489ef97", "734cec41"])
 def test_the_notes_of_a_contents_folder_are_read(tmp_path, commit):
     name = "local/cluster/clients/client-2/contents"
     unpack(commit, tmp_path, name)

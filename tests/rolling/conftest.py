@@ -14,5 +14,10 @@ def protocol_12(tmp_path_factory):
 
 
 @pytest.fixture(scope="session")
+def protocol_13(tmp_path_factory):
+    return releases.protocol_13(tmp_path_factory.mktemp("protocol-13"))
+
+
+@pytest.fixture(scope="session")
 def successor(tmp_path_factory):
     return releases.successor(tmp_path_factory.mktemp("successor"))

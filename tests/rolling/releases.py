@@ -21,6 +21,8 @@ from tests.support.programs import qunfs
 ARCHIVE = Path(__file__).with_name("previous.tar.xz")
 PROTOCOL_12 = Path(__file__).with_name("protocol-12.tar.xz")
 """The source of 136d1957, which is not a release. No release has 12 as its newest protocol."""
+PROTOCOL_13 = Path(__file__).with_name("protocol-13.tar.xz")
+"""The source of release 9489ef97."""
 SAME_BYTES = Path(__file__).with_name("same_bytes.txt")
 NUMBERS = "qunfs/protocol/model/protocol_numbers.py"
 _NUMBER = re.compile(r"^PROTOCOL: Final = (\d+)$", re.MULTILINE)
@@ -64,11 +66,15 @@ THIS = Release(ROOT)
 
 
 def previous(folder):
-    return _unpacked(ARCHIVE, folder, "0.0.2+previous")
+    return _unpacked(ARCHIVE, folder, "0.0.3+previous")
 
 
 def protocol_12(folder):
     return _unpacked(PROTOCOL_12, folder, "0.0.1+protocol12")
+
+
+def protocol_13(folder):
+    return _unpacked(PROTOCOL_13, folder, "0.0.2+protocol13")
 
 
 def copy(folder, name="99.0+copy"):

@@ -28,6 +28,11 @@ def test_from_protocol_12_to_this_release(protocol_12, tmp_path):
     roll(protocol_12, THIS, tmp_path, resizes=True)
 
 
+@pytest.mark.skipif(OLDEST > RESIZING, reason="this release does not run beside programs of protocol 13")
+def test_from_protocol_13_to_this_release(protocol_13, tmp_path):
+    roll(protocol_13, THIS, tmp_path, resizes=True)
+
+
 def test_from_this_release_to_one_with_the_next_protocol(successor, tmp_path):
     roll(THIS, successor, tmp_path, marks_links=True)
 
