@@ -47,16 +47,6 @@ elif not qunfs.native.active():
 pytest.register_assert_rewrite(*(f"tests.support.{name}" for name in ("clusters", "fuse_mounts", "syscalls")))
 pytest_plugins = ["tests.support.repeat"]
 
-IN_PROCESS: Final = (
-    "tests/system/contents/",
-    "tests/dump/",
-    "tests/fsck/",
-    "tests/nfsd/",
-    "tests/resize/test_blocks.py",
-    "tests/upkeep/test_revival.py",
-    "tests/vfs/",
-)
-"""Test paths whose quick async tests get a ``WaitingClock``, because they run code with short timeouts in-process."""
 
 TERMINAL_VARIABLES: Final = (
     "COLUMNS",
@@ -111,6 +101,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "pure: replaces or extends parts of modules that may be compiled")
     config.addinivalue_line("markers", "sigalrm: uses SIGALRM, so its timeout needs a thread")
+    config.addinivalue_line("markers", "waiting_clock(on=True): trio's clock runs only while all tasks wait")
     for name in MARKS:
         config.addinivalue_line("markers", f"{name}(cases=None): first runs in the {name} tier")
     if worker := os.environ.get("PYTEST_XDIST_WORKER"):
@@ -214,13 +205,12 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.fixture(autouse=True)
 def _controlled_time(request: pytest.FixtureRequest) -> None:
-    """Make time and task order deterministic in tests with a simulated clock and in the quick ``IN_PROCESS`` tests.
+    """Make time and task order deterministic in tests with a simulated clock or the mark ``waiting_clock``.
 
     By default, trio shuffles the tasks that wake together, and a file layer's caches expire by the real clock.
     """
-    nodeid = request.node.nodeid
     simulated = next((name for name in ("autojump_clock", "mock_clock") if name in request.fixturenames), None)
-    is_in_process = nodeid.startswith(IN_PROCESS) and tier_of(request.node) == QUICK
+    is_in_process = (mark := request.node.get_closest_marker("waiting_clock")) and all(mark.args)
     if not (simulated or (is_in_process and inspect.iscoroutinefunction(request.function))):
         return
     from qunfs.vfs.inodes import Inodes

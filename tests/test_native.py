@@ -29,6 +29,7 @@ def _run(arguments: list[str], **environment: str) -> str:
     return done.stdout
 
 
+@pytest.mark.full
 @needs_build
 def test_processes_run_compiled_code_unless_told_not_to() -> None:
     where = ["-c", "import qunfs.protocol.model.parsing as w; print(w.__file__)"]
@@ -78,6 +79,7 @@ for name in (path.removesuffix(".py").replace("/", ".") for path in native.modul
 """
 
 
+@pytest.mark.full
 @needs_build
 def test_compiled_objects_take_no_weak_references() -> None:
     """A compiled object does not clear weak references when it dies; hypothesis makes some to whatever it draws.

@@ -85,10 +85,12 @@ def test_only_one_more_than_may_lie_is_at_a_chore_at_a_time(chore):
     assert all(later >= earlier + replicas[0].chore_s for earlier, later in zip(began, began[2:], strict=False))
 
 
+@pytest.mark.full
 def test_an_only_replica_is_waited_for_much_longer_than_the_wait():
     assert compacted([Replica(4 * WAIT_S)]) == {}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("chore", "change", "why"),
     [

@@ -16,6 +16,7 @@ def loaded_by(program: str) -> set[str]:
     )
 
 
+@pytest.mark.full
 def test_importing_loads_no_library_and_none_of_the_parts():
     loaded = loaded_by("import qunfs; assert set(qunfs.__all__) <= set(dir(qunfs))")
     assert {name.partition(".")[0] for name in loaded} - sys.stdlib_module_names == {"qunfs"}
@@ -23,6 +24,7 @@ def test_importing_loads_no_library_and_none_of_the_parts():
     assert ours == {"native", "base", "base.release", "compat", "compat.old_names"}
 
 
+@pytest.mark.full
 def test_no_name_needs_fuse_or_the_parser_of_commands():
     loaded = loaded_by("from qunfs import *")
     assert "trio" in loaded

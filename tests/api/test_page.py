@@ -10,6 +10,9 @@ import qunfs
 from qunfs.host import processes
 from qunfs.native import ROOT
 
+pytestmark = pytest.mark.full
+
+
 BLOCKS = re.findall(r"```python\n(.*?)```", (ROOT / "docs/reference/api.md").read_text(), re.DOTALL)
 EXAMPLES = {block.partition("\n")[0].removeprefix("# "): block for block in BLOCKS}
 

@@ -5,7 +5,12 @@ import subprocess
 import sys
 import weakref
 
+import pytest
+
 from qunfs.base.garbage_collection import ALL_EVERY_S, YOUNG_EVERY_S, GcSchedule
+
+pytestmark = pytest.mark.full
+
 
 ENDING = """
 import contextlib
@@ -54,6 +59,7 @@ class Cycle:
         self.itself = self
 
 
+@pytest.mark.quick
 def test_a_collector_looks_at_an_object_once_and_then_only_rarely() -> None:
     thresholds = gc.get_threshold()
     try:

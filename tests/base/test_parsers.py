@@ -82,6 +82,7 @@ def test_spellings_of_one_time():
         assert read(text) == EVE, text
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("zone", ZONES)
 def test_times_that_programs_print_are_read_back(set_zone, zone):
     set_zone(zone)
@@ -98,6 +99,7 @@ def test_times_that_programs_print_are_read_back(set_zone, zone):
             assert found == seconds or (found == seconds - 3600 and warnings), text
 
 
+@pytest.mark.full
 def test_iso_times_keep_the_value_of_earlier_releases():
     chance = random.Random(3)
     for _ in range(500):
@@ -150,6 +152,7 @@ def test_a_refusal_gives_its_reason(parse, text, reason):
         parse(text)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "text", ["2024-10-27 02:30", "2024-03-31 02:30", "1y6m ago", "2024-12-24T18-05", "2024-12-24 18-05"]
 )
@@ -159,12 +162,14 @@ def test_an_ambiguous_time_warns(text):
     assert len(warnings) == 1
 
 
+@pytest.mark.full
 def test_a_local_zone_that_is_misnamed_utc_warns(set_zone):
     set_zone("UTC+3")
     warnings = []
     assert (parse_time("2024-12-24 17:15 UTC", warn=warnings.append), len(warnings)) == (EVE, 1)
 
 
+@pytest.mark.full
 def test_garbled_input_raises_only_local_errors():
     chance = random.Random(4)
     texts = [text for text in re.split(r" \| |\n", SPELLINGS) if not re.search("[A-Z]{3}", text)] + ["1.5 GB"] * 9

@@ -2,9 +2,14 @@ import os
 import socket
 import time
 
+import pytest
+
 from qunfs.bench.distant import DelayedSocket
 
+pytestmark = pytest.mark.full
 
+
+@pytest.mark.quick
 def test_all_arrives_in_order_never_early_and_before_the_end():
     near, far = socket.socketpair()
     large = os.urandom(3 << 20)  # more than the socket takes at once

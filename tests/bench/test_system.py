@@ -10,6 +10,9 @@ from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import needs_fuse
 
+pytestmark = pytest.mark.full
+
+
 SLEEP = "import time; time.sleep(60)"
 IGNORE_TERM = "import signal, time; signal.signal(signal.SIGTERM, signal.SIG_IGN); print(flush=True); time.sleep(60)"
 
@@ -68,7 +71,6 @@ def test_a_place_that_cannot_be_written_to_is_named(tmp_path: Path) -> None:
         pytest.fail("was set up")
 
 
-@pytest.mark.full
 @needs_fuse
 def test_unmounting_waits_a_while_for_whoever_looks_in(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with system.temporary_system(0, "async", tmp_path) as made:

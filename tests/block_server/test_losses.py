@@ -22,6 +22,7 @@ from tests.support.small_disk import run_on_a_small_disk
 SEGMENT = "00000000.segment"
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_indexed", [False, True])
 @pytest.mark.parametrize("is_running", [False, True])
 @pytest.mark.parametrize("lose", [os.unlink, lambda path: os.truncate(path, 0)], ids=["removed", "emptied"])
@@ -104,6 +105,7 @@ def test_a_running_server_promises_nothing_once_a_database_is_removed(tmp_path, 
     assert opened(tmp_path, store).condition().losses == 1
 
 
+@pytest.mark.full
 def test_an_empty_folder_is_a_loss_unless_it_is_the_first(tmp_path):
     made = cluster.create(tmp_path / "c", b=0, clients=1, contents="replicated")
     for losses in (0, 1):
@@ -131,6 +133,7 @@ def test_a_block_that_was_erased_just_before_a_crash_is_denied(tmp_path, monkeyp
     assert store.get(erased) == blocks[erased]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_cut_short", [False, True])
 def test_the_first_format_gets_segments_that_nobody_takes_for_logs(tmp_path, is_cut_short):
     unpack_first_format(tmp_path)
@@ -145,6 +148,7 @@ def test_the_first_format_gets_segments_that_nobody_takes_for_logs(tmp_path, is_
     assert store.condition().losses == 1
 
 
+@pytest.mark.full
 def test_the_first_format_is_converted_on_a_full_disk(tmp_path):
     run_on_a_small_disk(__name__, tmp_path, 16)
 

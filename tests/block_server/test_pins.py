@@ -121,6 +121,7 @@ def test_a_row_needs_a_pinned_head_and_keeps_its_first_time(server: Server) -> N
     assert not server.heads()
 
 
+@pytest.mark.full
 def test_a_flood_of_rows_evicts_none_and_leaves_room_for_others(server: Server) -> None:
     server.store._pins._db.execute("PRAGMA synchronous = OFF")
     assert server.snapshot(server.names[0], 9 * DAY)
@@ -202,6 +203,7 @@ def test_a_snapshot_that_a_drop_has_cut_into_is_not_entered(server: Server) -> N
     assert not server.store.enter(head, 9 * DAY, 1, dropped)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("verb", [Verb.PIN, Verb.RETAIN, Verb.ENTER, Verb.ENTER_COPY])
 def test_dates_beyond_keep_max_are_refused(server: Server, made: cluster.Cluster, verb: Verb) -> None:
     answerer = RequestHandler(server.store, made.quorums)
@@ -211,6 +213,7 @@ def test_dates_beyond_keep_max_are_refused(server: Server, made: cluster.Cluster
     assert [status for status, _ in asked] == [Status.OK, Status.FORBIDDEN]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("limit", [{"squash": "root"}, {"uids": (1, 99)}, {"gids": (1, 99)}])
 def test_a_restricted_client_learns_no_head(server: Server, made: cluster.Cluster, limit: dict) -> None:
     assert server.snapshot(server.names[0], 9 * DAY)
@@ -231,6 +234,7 @@ def test_damaged_pins_are_a_loss(server: Server) -> None:
     assert server.store.condition().losses == 1
 
 
+@pytest.mark.full
 def test_pins_hold_and_can_be_dropped_on_a_disk_that_is_full_to_the_last_byte(tmp_path: Path) -> None:
     run_on_a_small_disk(__name__, tmp_path, 32)
 

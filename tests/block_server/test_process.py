@@ -55,7 +55,6 @@ async def errno_of(operation):
         return error.errno
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize("tcp", ["", "1"])
 @pytest.mark.usefixtures("patient_clients")
 async def test_one_client_reads_what_another_has_put(directory, monkeypatch, tcp):

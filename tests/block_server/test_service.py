@@ -14,6 +14,8 @@ from qunfs.blocks.messages import GET, PUT, QUESTION, WATCH, Request, Status, Ve
 from qunfs.net.tls import Peer
 from tests.support.block_samples import blocks_of
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def made(tmp_path):

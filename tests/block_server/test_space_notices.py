@@ -137,6 +137,7 @@ def test_an_index_that_has_not_counted_its_marks_does_so_once(tmp_path):
     assert store.usage().clients == {1: PAGE_BYTES}
 
 
+@pytest.mark.full
 def test_others_hear_that_the_space_is_gone_before_the_put_returns(tmp_path, monkeypatch):
     # With a stopped clock, no request is put off to the client's next turn.
     monkeypatch.setattr("qunfs.block_server.service.time", Mock(monotonic=lambda: 0.0))

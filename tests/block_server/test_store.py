@@ -21,6 +21,7 @@ from tests.support.block_samples import IDENTITY, SEEDS, blocks_of
 from tests.support.small_disk import run_on_a_small_disk
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 def test_it_does_what_a_model_does_through_crashes(tmp_path, seed):
     rng, store, blocks = random.Random(seed), opened(tmp_path), blocks_of(seed, 8, 4040 + 4 * seed)
@@ -89,6 +90,7 @@ def test_a_rotten_copy_is_not_served_and_a_put_mends_it(tmp_path):
     assert store.get(name) == blocks[name]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("durable", [True, False])
 def test_puts_share_a_sync(tmp_path, monkeypatch, durable):
     synced = []
@@ -239,6 +241,7 @@ def test_a_start_reads_only_the_tail_unless_the_index_is_lost(tmp_path, monkeypa
     assert all(map(opened(tmp_path).get, names))
 
 
+@pytest.mark.full
 def test_the_first_format_is_read_and_only_by_its_cluster(tmp_path):
     with tarfile.open(Path(__file__).with_name("db44abf.tar.xz")) as archive:
         for member in archive:
@@ -251,6 +254,7 @@ def test_the_first_format_is_read_and_only_by_its_cluster(tmp_path):
     assert store.usage().clients == {1: 8192, 2: 4096}
 
 
+@pytest.mark.full
 def test_room_comes_back_on_a_disk_that_is_full_to_the_last_byte(tmp_path):
     run_on_a_small_disk(__name__, tmp_path, 96)
 

@@ -17,6 +17,8 @@ from qunfs.objects.ids import ROOT
 from qunfs.objects.state import Attributes, blocks_in, unpack_attributes
 from tests.support.file_layers import ALICE, SEAL
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
 
 async def data_blocks(draft):
     """As SEEK_DATA finds them."""

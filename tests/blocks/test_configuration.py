@@ -10,6 +10,8 @@ from qunfs.cluster import bundling, cluster_creation, config_updates
 from qunfs.cluster.reload_check import successor
 from qunfs.protocol.model.errors import LocalError
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def made(tmp_path):

@@ -17,6 +17,9 @@ from qunfs.objects.contents import is_root
 from tests.support.block_trees import alive, collect, opened
 from tests.support.file_layers import SEAL
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 KIB, COPIES = 1024, 3
 
 

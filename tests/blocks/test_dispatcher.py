@@ -17,6 +17,7 @@ from tests.support.block_dispatch import LIES, WAITS, SimulatedDispatch
 from tests.support.block_samples import SEEDS, blocks_of
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("b", "t"), [(0, 0), (0, 1), (1, 1), (1, 2), (2, 2), (3, 4)])
 def test_faulty_servers_cause_no_error_and_no_loss(seed, b, t):
@@ -35,6 +36,7 @@ def test_faulty_servers_cause_no_error_and_no_loss(seed, b, t):
     assert {finding.server for finding in world.client.evidence.findings()} <= set(faulty)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("lie", LIES)
 def test_a_liar_costs_no_wait_per_block(lie):
     world = SimulatedDispatch()

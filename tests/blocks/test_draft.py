@@ -15,7 +15,10 @@ from qunfs.objects.codes import FILE_BYTES_MAX
 from qunfs.objects.contents import is_root
 from tests.support.file_layers import SEAL
 
+pytestmark = pytest.mark.waiting_clock
 
+
+@pytest.mark.full
 @pytest.mark.parametrize("origin", [0, 254 * BLOCK_BYTES, (256**2 - 2) * BLOCK_BYTES, FILE_BYTES_MAX - 7 * BLOCK_BYTES])
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_draft_is_like_an_array_of_bytes(blocks, origin, seed):
@@ -41,6 +44,7 @@ async def test_a_draft_is_like_an_array_of_bytes(blocks, origin, seed):
     assert not origin or await draft.read(0, 5) == b"first"
 
 
+@pytest.mark.full
 async def test_the_format_of_blocks_and_trees_stays(blocks):
     draft = FileDraft(EncryptedStore(blocks, SEAL))
     draft.write(3, b"known text\0")
@@ -115,6 +119,7 @@ def test_what_the_disk_has_changed_in_the_cache_is_not_read(tmp_path, at, damage
             assert b"name" not in ring, "it can be fetched again"
 
 
+@pytest.mark.full
 async def test_what_the_disk_has_changed_in_the_cache_is_not_committed(tmp_path, blocks):
     cache, plain = BlockCache(tmp_path, 1 << 20, 0), random.Random(5).randbytes(BLOCK_BYTES)
     draft, other = FileDraft(EncryptedStore(blocks, SEAL, cache)), FileDraft(EncryptedStore(blocks, SEAL))

@@ -41,6 +41,7 @@ def limited(limit: str, *words: object) -> tuple[int, str]:
     return ended.returncode, ended.stderr.splitlines()[-1]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("option", "said"), [("-b", "servers are too many"), ("-t", "servers are too many"), ("--clients", "1 to 4096")]
 )
@@ -83,6 +84,7 @@ def test_an_absurd_cluster_toml_is_refused(tmp_path: Path, make: Callable[[Path]
         cluster.load(tmp_path)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("host", ["a..b", ".a", "a" * 64])
 def test_a_host_that_cannot_be_a_name_is_refused(made: Cluster, tmp_path: Path, host: str) -> None:
     with pytest.raises(LocalError, match="a well-formed host"):
@@ -106,6 +108,7 @@ def test_huge_keys_and_notes_are_not_read(made: Cluster, tmp_path: Path) -> None
         copy.client_tls()
 
 
+@pytest.mark.full
 def test_a_key_may_be_given_through_a_pipe(made: Cluster, tmp_path: Path) -> None:
     reading, writing = os.pipe()
     with open(reading, "rb"):
@@ -149,12 +152,14 @@ def test_want_of_memory_or_threads_is_no_bug(monkeypatch: pytest.MonkeyPatch) ->
     assert all("64 MiB of address space" in in_words(error) for error in (MemoryError(), no_thread, no_library))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("limit", "said"), [("-v 1000000", "address space"), ("-n 9", "ulimit -n")])
 def test_a_replica_does_not_blame_its_disk_for_a_limit(made: Cluster, limit: str, said: str) -> None:
     code, line = limited(limit, "serve", made.directory, "--server", "0")
     assert (code, said in line, "free space" in line) == (1, True, False)
 
 
+@pytest.mark.full
 def test_a_command_that_cannot_load_its_libraries_says_why(made: Cluster) -> None:
     code, line = limited("-v 40000", "status", made.directory)
     assert (code, "address space" in line) == (1, True)

@@ -20,7 +20,7 @@ from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import mounted, running
 from tests.support.programs import PATIENCE_S, done, needs_fuse, said, stopped
 
-pytestmark = needs_fuse
+pytestmark = [pytest.mark.full, needs_fuse]
 
 
 @pytest.fixture(autouse=True)

@@ -65,6 +65,7 @@ def run_main(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str])
     return run
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("command", ["", *COMMANDS])
 def test_help_has_an_example_and_the_exit_codes(command: str) -> None:
     words = [*command.split(), "--help"]
@@ -75,6 +76,7 @@ def test_help_has_an_example_and_the_exit_codes(command: str) -> None:
     assert CliRunner().invoke(program([]), words).output == done.output, "it depends on which commands are loaded"
 
 
+@pytest.mark.full
 def test_init_makes_a_cluster_and_does_not_overwrite_it(
     run_main: Callable[..., tuple[int, str, str]], tmp_path: Path
 ) -> None:
@@ -89,6 +91,7 @@ def test_init_makes_a_cluster_and_does_not_overwrite_it(
     assert (tmp_path / "c" / "cluster.toml").read_bytes() == before
 
 
+@pytest.mark.full
 def test_init_takes_sizes_addresses_and_names(run_main: Callable[..., tuple[int, str, str]], tmp_path: Path) -> None:
     addresses = ",".join(f"10.0.0.{i}:9000" for i in range(1, 5))
     code, _, _ = run_main("init", tmp_path / "c", "-b", "0", "-t", "1", "--servers", addresses, "--clients", "ann,bob")
@@ -124,6 +127,7 @@ def test_wrong_usage_is_code_2(run_main: Callable[..., tuple[int, str, str]]) ->
     assert run_main("nonsense")[0] == 2
 
 
+@pytest.mark.full
 def test_serve_refuses_a_number_that_the_cluster_does_not_have(
     run_main: Callable[..., tuple[int, str, str]], made: Cluster
 ) -> None:
@@ -132,6 +136,7 @@ def test_serve_refuses_a_number_that_the_cluster_does_not_have(
     assert "no server 6; choose one from 0 to 5" in errors
 
 
+@pytest.mark.full
 def test_down_with_nothing_running_is_done(run_main: Callable[..., tuple[int, str, str]], made: Cluster) -> None:
     assert run_main("down", made.directory) == (0, "", "0 replicas stopped\n")
 
@@ -171,6 +176,7 @@ def test_status_counts_who_answers(made: Cluster) -> None:
     assert what_is_missing(ClusterStatus(made, answers)) == "for 1 of the replicas 2, 4"
 
 
+@pytest.mark.full
 def test_status_names_replicas_that_would_make_a_quorum(tmp_path: Path) -> None:
     """Of four groups of four, three in each of three: any replica of the right group, or such as would do together."""
     sites = cluster.create(tmp_path / "c", levels=[(0, 1), (0, 1)], clients=1)
@@ -184,6 +190,7 @@ def test_status_names_replicas_that_would_make_a_quorum(tmp_path: Path) -> None:
     assert what_is_missing(ClusterStatus(sites, answers)) == "for 2 of the replicas 4, 5, 8, 9, such as 4, 8"
 
 
+@pytest.mark.full
 def test_bench_in_a_plain_directory_writes_json(run_main: Callable[..., tuple[int, str, str]], tmp_path: Path) -> None:
     code, output, _ = run_main(
         "bench", "postmark", "--directory", tmp_path, "--files", "20", "--transactions", "40", "--json", "-"
@@ -222,6 +229,7 @@ def test_how_far_a_rebuilding_server_is(answer: dict[str, object], far: str) -> 
     assert progress(3, ReplicaStatus({"stage": "learning", **answer})) == f"server 3 is rebuilding: {far}"
 
 
+@pytest.mark.full
 def test_rebuild_says_nothing_of_a_server_that_it_cannot_know_of(
     tmp_path: Path, run_main: Callable[..., tuple[int, str, str]]
 ) -> None:
@@ -237,6 +245,7 @@ def test_rebuild_says_nothing_of_a_server_that_it_cannot_know_of(
     assert "server 3 is not on this machine" in errors
 
 
+@pytest.mark.full
 def test_data_is_not_set_aside_where_a_server_s_keys_show_that_the_others_are_down(
     tmp_path: Path, run_main: Callable[..., tuple[int, str, str]]
 ) -> None:

@@ -20,6 +20,9 @@ from qunfs.host import fuse_checks, processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import PATIENCE_S, QUNFS, needs, needs_fuse, said
 
+pytestmark = pytest.mark.full
+
+
 SMALL = ("demo", "-b", "0", "--files", "10", "--transactions", "20")
 RIGHT = "PostMark's counts are right"
 
@@ -41,7 +44,6 @@ def test_without_the_device_it_says_so_first_and_has_the_same_faults(
     assert ("ran uncompiled" in err) != native.active()
 
 
-@pytest.mark.full
 @needs_fuse
 @needs("postmark")
 def test_it_mounts_where_it_can() -> None:
@@ -50,7 +52,6 @@ def test_it_mounts_where_it_can() -> None:
     assert RIGHT in out
 
 
-@pytest.mark.full
 @needs_fuse
 @needs("postmark", "setpriv")
 def test_it_goes_on_when_the_kernel_refuses_the_mount() -> None:

@@ -14,6 +14,8 @@ from qunfs.cli import main as program
 from qunfs.fsck.findings import Fault, Kind, RepairStatus, Report
 from qunfs.protocol.model.errors import LocalError
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def made(tmp_path: Path) -> Path:

@@ -43,6 +43,7 @@ def test_the_example_is_the_readmes() -> None:
     assert example.split() == re.sub("#.*", "", readme).split()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("command", ["", "mount", "help", "snapshot restore", "bench nfs-server", *GROUPS])
 def test_the_help_command_prints_the_same_as_the_option(command: str) -> None:
     assert shown("help", *command.split()).split() == shown(*command.split(), "--help").split()
@@ -70,6 +71,7 @@ def test_init_lists_every_time() -> None:
     assert set(TIME_KEYS) <= set(re.findall(r"\w+", shown("init", "--help")))
 
 
+@pytest.mark.full
 def test_the_ln_line_follows_a_link_to_qunfs(tmp_path: Path) -> None:
     (line,) = re.findall(r"sudo (ln .*) /sbin/", (ROOT / "docs/guides/mounting.md").read_text("utf-8"))
     assert line in outline(mount_helper.app).text

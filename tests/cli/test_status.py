@@ -13,6 +13,9 @@ from qunfs.health.collect import collect
 from qunfs.health.replicas import ClusterStatus
 from qunfs.scan.replica_status import HELD
 
+pytestmark = pytest.mark.full
+
+
 NESTED = functools.reduce(lambda inner, _: (inner,), range(1000), ())
 """msgpack takes it, and repr does not."""
 ODD = [None, True, -1, 2**64 - 1, 1.7e308, -1.7e308, float("nan"), "\x1b[2J", b"\xff", {"a": 1}, ((1, 2), 3), NESTED]

@@ -14,6 +14,8 @@ from qunfs.cluster.snapshots import DropOrder, ScheduleRule, Snapshots
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import threshold
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def made(tmp_path):

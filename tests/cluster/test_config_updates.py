@@ -48,6 +48,7 @@ def test_a_released_file_is_version_1_and_would_be_written_alike(tmp_path: Path)
     assert text_of(cluster) == RELEASED.read_text()
 
 
+@pytest.mark.full
 def test_a_version_below_a_table_is_refused(copy: Cluster) -> None:
     path = copy.directory / "cluster.toml"
     path.write_text(path.read_text() + "version = 2\n")
@@ -131,6 +132,7 @@ CHANGES: dict[str, Callable[[Path], Cluster]] = {
 }
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("error", [OSError(28, "No space left on device"), KeyboardInterrupt()])
 @pytest.mark.parametrize("change", CHANGES)
 def test_wherever_a_change_is_cut_short_the_cluster_is_as_before_or_after(

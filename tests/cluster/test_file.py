@@ -45,6 +45,7 @@ def test_what_is_made_is_what_is_loaded(tmp_path: Path) -> None:
     assert len(cluster.identity) == 16
 
 
+@pytest.mark.full
 def test_local_sockets_can_be_turned_off(made: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert made.local_sockets
     assert made.local_directory(3) == made.directory / "servers" / "3"
@@ -56,6 +57,7 @@ def test_local_sockets_can_be_turned_off(made: Cluster, tmp_path: Path, monkeypa
     assert made.local_directory(3) is None
 
 
+@pytest.mark.full
 def test_defaults(tmp_path: Path) -> None:
     cluster = create(tmp_path)
     assert (cluster.b, cluster.t, cluster.n, cluster.quorums.q, cluster.quorums.r) == (1, 1, 6, 5, 3)
@@ -73,6 +75,7 @@ def test_defaults(tmp_path: Path) -> None:
             pass
 
 
+@pytest.mark.full
 def test_no_fault_tolerated_takes_one_server(tmp_path: Path) -> None:
     assert create(tmp_path, b=0, clients=1).n == 1
 
@@ -90,12 +93,14 @@ def test_private_files_are_private(made: Cluster) -> None:
     assert (made.directory / "servers" / "0" / "mac.key").read_text().strip() not in public
 
 
+@pytest.mark.full
 def test_an_existing_cluster_is_not_overwritten(copy: Cluster) -> None:
     with pytest.raises(LocalError, match="already holds a cluster"):
         create(copy.directory)
     assert load(copy.directory) == copy
 
 
+@pytest.mark.full
 def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
     (tmp_path / "thesis.tex").touch()
     with pytest.raises(LocalError, match="not empty; choose a new or empty directory"):
@@ -103,12 +108,14 @@ def test_a_directory_in_use_is_refused(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == ["thesis.tex"]
 
 
+@pytest.mark.full
 def test_a_directory_that_cannot_be_made_is_one_clear_line(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(LocalError, match="file/c: Not a directory; choose a directory that you can write to"):
         create(tmp_path / "file" / "c")
 
 
+@pytest.mark.full
 def test_a_failed_create_leaves_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full_disk(*args: object) -> None:
         raise OSError(28, "No space left on device")
@@ -119,6 +126,7 @@ def test_a_failed_create_leaves_nothing(tmp_path: Path, monkeypatch: pytest.Monk
     assert os.listdir(tmp_path) == []
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("arguments", "complaint"),
     [
@@ -142,6 +150,7 @@ def test_bad_arguments(tmp_path: Path, arguments: dict[str, object], complaint: 
 # Loading
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("pattern", "replacement", "complaint"),
     [
@@ -225,6 +234,7 @@ def test_other_hosts_need_only_cluster_toml(made: Cluster, tmp_path: Path) -> No
 # Principals
 
 
+@pytest.mark.full
 def test_a_machine_has_the_servers_whose_directory_it_has_and_those_on_loopback(tmp_path: Path) -> None:
     hosts = ("127.0.0.2", "::1", "localhost", "10.0.0.1", "fe80::1%eth0", "elsewhere")
     cluster = create(tmp_path / "c", b=1, addresses=[(host, 9000) for host in hosts])

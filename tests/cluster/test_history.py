@@ -58,6 +58,7 @@ def command(*words: object) -> None:
     assert not ended.value.code
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("then", ["nothing", "a command", "an edit"])
 def test_a_fork_is_refused_however_far_it_has_gone(forked: tuple[Path, Path], then: str) -> None:
     first, second = forked
@@ -103,6 +104,7 @@ def test_an_older_file_is_refused_unless_a_newer_one_has_just_come(machine: Call
         fork_check.take(load(here))
 
 
+@pytest.mark.full
 def test_a_machine_may_have_any_version_and_skip_the_rest(machine: Callable[[str], Path]) -> None:
     admin, other = machine("admin"), machine("other")
     versions = [
@@ -190,6 +192,7 @@ def test_force_on_one_machine_ends_a_fork_on_all(forked: tuple[Path, Path], caps
         assert (new.version, [client.name for client in new.clients]) == (3, ["ann"])
 
 
+@pytest.mark.full
 def test_force_does_not_turn_replicated_contents_off(machine: Callable[[str], Path]) -> None:
     here = machine("here")
     config_updates.enable_contents(here)

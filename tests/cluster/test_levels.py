@@ -10,6 +10,9 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
 
+pytestmark = pytest.mark.full
+
+
 LEVELS = [(0, 1), (0, 1)]
 
 

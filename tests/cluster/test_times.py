@@ -12,6 +12,8 @@ from qunfs.cluster.times import parse_times
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 
+pytestmark = pytest.mark.full
+
 
 def made_with(directory, lines="", **named):
     path = create(directory, b=0, clients=1, **named).directory / FILE_NAME

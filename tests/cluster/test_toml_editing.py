@@ -14,6 +14,9 @@ from qunfs.cluster import FILE_NAME, bundling, config_updates, create, load, res
 from qunfs.cluster.snapshots import parse_schedule
 from qunfs.protocol.model.quorum import threshold
 
+pytestmark = pytest.mark.full
+
+
 CHANGES = (
     config_updates.raise_protocol,
     config_updates.enable_contents,

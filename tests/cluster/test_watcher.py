@@ -10,6 +10,8 @@ from qunfs import cluster
 from qunfs.cluster import config_updates, watcher
 from qunfs.protocol.model.errors import LocalError
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def old(tmp_path):

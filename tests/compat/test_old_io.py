@@ -23,6 +23,9 @@ from qunfs.vfs.name_cache import NameCache
 from qunfs.vfs.replication import RunningBlockAccess
 from tests.support.file_layers import ALICE, SEAL, SUPERUSER, blocks, mount
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 __all__ = ["blocks", "mount"]
 
 
@@ -140,6 +143,7 @@ async def test_the_table_of_files_has_what_the_kernel_knows(one, files, make):
         await io.open(obj, os.O_WRONLY | os.O_APPEND, ALICE)
 
 
+@pytest.mark.quick
 def test_a_handle_takes_its_fields_in_the_released_order():
     handle = old("files:Handle")(None, ALICE, False, 0, False, False, True, False, 7)
     assert (handle.keeps_pages, handle.rebases) == (False, 7)

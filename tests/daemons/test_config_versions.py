@@ -13,6 +13,8 @@ from qunfs.driver.client import QuClient
 from qunfs.health.replicas import ClusterStatus, cut_off, newest, older
 from qunfs.protocol.model.evidence import Evidence, Finding, Ground
 
+pytestmark = pytest.mark.full
+
 
 class Core:
     """What is asked of a client."""

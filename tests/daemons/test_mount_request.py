@@ -37,6 +37,7 @@ def test_wrong_options_are_named(given: dict[str, str | None]) -> None:
         typed_options(given)
 
 
+@pytest.mark.full
 def test_the_serving_process_does_not_depend_on_the_current_directory(made: Cluster) -> None:
     request = MountRequest(
         made, Path("/srv/m"), "client-1", Path("/srv/contents"), {"attr_timeout": "0", "allow_other": None}, 30.0
@@ -80,6 +81,7 @@ def test_a_mount_must_not_cover_what_it_writes_to(made: Cluster, tmp_path: Path)
             prepare(made.directory, covering, None, tmp_path / "contents", [], 1.0)
 
 
+@pytest.mark.full
 def test_a_full_disk_under_the_records_does_not_end_the_mount(made: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
     tried = []
     twice = trio.Event()

@@ -10,6 +10,8 @@ from qunfs.daemons import nfs_process
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.store_ownership import open_folder
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
 
 @pytest.mark.parametrize("standby", [False, True])
 async def test_it_is_refused(tmp_path: Path, standby: bool) -> None:

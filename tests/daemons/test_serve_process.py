@@ -73,12 +73,14 @@ except SystemExit:
 HEAVY = {"typer", "pydantic", "rich", "trio", "pyfuse3"}
 
 
+@pytest.mark.full
 def test_a_replica_loads_nothing_that_it_does_not_need(made: Cluster) -> None:
     loaded = loaded_by(f"{MAIN}\nimport qunfs.server.service", "serve", str(made.directory), "--server", "99")
     assert {"qunfs.cluster", "qunfs.server.service"} <= loaded
     assert not HEAVY & loaded
 
 
+@pytest.mark.full
 def test_a_command_loads_no_other(made: Cluster) -> None:
     loaded = loaded_by(MAIN, "down", str(made.directory))
     assert "qunfs.cli.down" in loaded

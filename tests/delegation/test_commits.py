@@ -115,6 +115,7 @@ async def test_a_commit_and_all_behind_it_wait_for_its_blocks(stage, holder, blo
     assert not holder.client.backlog.carried
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("how", ["killed", "cut off"])
 @pytest.mark.parametrize("is_sent", [False, True])
 async def test_blocks_are_stored_again_after_a_long_time(stage, holder, blocks, store, how, is_sent) -> None:
@@ -172,6 +173,7 @@ async def test_a_file_whose_blocks_are_refused_gets_no_name(stage, holder, block
     assert (lost, root_at(stage, NEW), root_at(stage, FILE)) == ([NEW], b"", root_of(b"good"))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("mine", "theirs", "left"),
     [(b"mine", None, b"mine"), (b"mine", b"theirs", b"theirs"), (b"", None, b""), (b"", b"old", b"old")],
@@ -270,6 +272,7 @@ async def test_overtaken_appends_go_to_the_present_end(holder, blocks, store, th
     assert (successor.log, successor.client.sender.refused) == ([], 0)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("turns", range(3))
 @pytest.mark.parametrize("lost", ["send", "receive"])
 async def test_a_kill_during_the_repetition_loses_and_doubles_none(stage, holder, blocks, store, turns, lost) -> None:
@@ -356,6 +359,7 @@ async def test_a_commit_waits_for_room_and_not_for_an_empty_queue(holder, blocks
     assert len(backlog.entries) > 50
 
 
+@pytest.mark.full
 async def test_the_writes_of_a_refused_commit_come_before_later_ones(blocks) -> None:
     draft, theirs = FileDraft(EncryptedStore(blocks, SEAL)), FileDraft(EncryptedStore(blocks, SEAL))
     draft.write(0, b"mine")
@@ -398,6 +402,7 @@ def test_a_copy_gives_its_attributes_only_where_it_would_answer(stage, holder) -
     assert here() is None
 
 
+@pytest.mark.full
 async def test_a_block_that_the_cache_has_dropped_is_read_from_the_queue(holder, blocks) -> None:
     vault = EncryptedStore(blocks, SEAL)
     vault.unstored = outbox(SimpleNamespace(holder=holder.client), blocks, 0).find

@@ -67,6 +67,7 @@ DESTRUCTIVE = {
 }
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("late", DESTRUCTIVE)
 def test_a_late_update_leaves_what_another_has_changed(stage: DelegationHarness, holder: Actor, late: str) -> None:
     call, obj = DESTRUCTIVE[late]
@@ -78,6 +79,7 @@ def test_a_late_update_leaves_what_another_has_changed(stage: DelegationHarness,
     assert ["another client has changed" in line for line in successor.log] == [True]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("late", DESTRUCTIVE)
 def test_changes_of_other_objects_are_no_conflict(stage: DelegationHarness, holder: Actor, late: str) -> None:
     killed_with(holder, DESTRUCTIVE[late][0])

@@ -83,6 +83,7 @@ def hoard(cheat, number):
     beat()
 
 
+@pytest.mark.full
 @either
 @pytest.mark.parametrize("seconds", [4, 58])
 def test_a_slow_holder_is_waited_for(stage, holder, waiter, call, seconds):
@@ -93,6 +94,7 @@ def test_a_slow_holder_is_waited_for(stage, holder, waiter, call, seconds):
     assert waiter.log == holder.log == []
 
 
+@pytest.mark.full
 @either
 @pytest.mark.parametrize(("holder_s", "waiter_s"), [(0.3, 0.0005), (0.0005, 0.3), (0.3, 0.3), (0.0005, 1.5)])
 def test_distance_does_not_make_a_holder_look_dead(stage, holder, waiter, call, holder_s, waiter_s):
@@ -122,6 +124,7 @@ def test_many_waiters_do_not_crowd_out_heartbeats(stage, holder):
     assert all(saw_lock_file(call, waiter.reply(ticket)) for call, waiter, ticket in waiting)
 
 
+@pytest.mark.full
 @either
 @pytest.mark.parametrize(("before_s", "pause_s"), [(1.1, 4.0), (3.1, 100.0)])
 def test_a_pause_of_all_replicas_is_not_the_holders_silence(stage, holder, waiter, call, before_s, pause_s):
@@ -152,6 +155,7 @@ def test_a_holder_that_dies_is_overtaken_and_both_say_so(stage, holder, waiter, 
     assert not successor.counters["holders overtaken"]
 
 
+@pytest.mark.full
 @either
 def test_the_wait_ends_after_a_minute(stage, holder, waiter, call):
     queue_lock_file(holder, 65)
@@ -161,6 +165,7 @@ def test_the_wait_ends_after_a_minute(stage, holder, waiter, call):
     assert holder.counters["leases overtaken"] == 1
 
 
+@pytest.mark.full
 def test_new_leases_do_not_renew_the_budget(stage, waiter):
     cheat, waits = Actor(stage, 1), []
     for number, call in enumerate([stat(ROOT), chmod(ROOT, 0o777), stat(ROOT)]):
@@ -170,6 +175,7 @@ def test_new_leases_do_not_renew_the_budget(stage, waiter):
     assert max(waits[1:]) < 2.8
 
 
+@pytest.mark.full
 def test_cancelled_waits_use_up_the_budget_too(stage, waiter):
     hoard(Actor(stage, 1), 0)
     for _ in range(3):
@@ -179,6 +185,7 @@ def test_cancelled_waits_use_up_the_budget_too(stage, waiter):
     assert run(waiter, stat(ROOT))[1] < 11
 
 
+@pytest.mark.full
 def test_a_holder_that_is_always_slow_never_uses_up_the_budget(stage, holder, waiter):
     slow_flushes, mtime = 0, 0
     while slow_flushes < 2:

@@ -136,6 +136,7 @@ def test_an_idle_holder_is_waited_for_once(stage: DelegationHarness, holder: Act
     assert Actor(stage, 3).seconds_for(stat(FILE)) < 0.01
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("between_s", [0.0, 0.03, 0.09, 0.3])
 def test_no_read_is_stale_while_the_holder_works(
     stage: DelegationHarness, holder: Actor, reader: Actor, between_s: float
@@ -147,6 +148,7 @@ def test_no_read_is_stale_while_the_holder_works(
     assert holder.counters["flushes for readers"] > 2
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("standing", ["monotonic", "wall"])
 def test_either_clock_ends_a_read_pass(stage: DelegationHarness, holder: Actor, reader: Actor, standing: str) -> None:
     assert reader.do(stat(FILE)).ok
@@ -168,6 +170,7 @@ def test_a_pass_says_nothing_of_an_older_answer(stage: DelegationHarness, holder
     assert reader.reply(slow).attributes(FILE).mode == 0o600
 
 
+@pytest.mark.full
 def test_one_read_costs_the_holder_a_few_updates(stage: DelegationHarness, holder: Actor, reader: Actor) -> None:
     for _ in range(5):
         stage.wait(1)
@@ -177,6 +180,7 @@ def test_one_read_costs_the_holder_a_few_updates(stage: DelegationHarness, holde
         assert stage.now - began < 0.15
 
 
+@pytest.mark.full
 def test_a_long_reader_seldom_waits(stage: DelegationHarness, holder: Actor, reader: Actor) -> None:
     worker, end = Worker(holder), stage.now + 10
     while stage.now < end:
@@ -200,6 +204,7 @@ def test_a_dead_holder_is_waited_for_once(
     assert not may_write or reader.seconds_for(chmod(FILE, 0o600)) < 0.02
 
 
+@pytest.mark.full
 def test_a_holder_that_cannot_flush_stops_relying_on_its_lease(
     stage: DelegationHarness, holder: Actor, reader: Actor
 ) -> None:
@@ -241,6 +246,7 @@ def test_a_holder_writes_through_while_disks_are_full(stage: DelegationHarness, 
     assert reader.seconds_for(stat(FILE)) < 0.01
 
 
+@pytest.mark.full
 def test_patience_with_a_slow_holder_ends(stage: DelegationHarness, reader: Actor) -> None:
     """The holder answers each reader just before that would give up, and is queuing again at once."""
     cheat, lease = Actor(stage, 1), new_lease(1, b"tag", 2)
@@ -259,6 +265,7 @@ def test_patience_with_a_slow_holder_ends(stage: DelegationHarness, reader: Acto
     assert stage.now - began < 30
 
 
+@pytest.mark.full
 def test_a_far_reader_does_not_cost_the_holder_its_lease(
     stage: DelegationHarness, holder: Actor, reader: Actor
 ) -> None:
@@ -271,6 +278,7 @@ def test_a_far_reader_does_not_cost_the_holder_its_lease(
     assert reader.counters["flushes awaited"] < reads / 4
 
 
+@pytest.mark.full
 def test_a_reader_that_looks_every_second_leaves_most_updates_queued(
     stage: DelegationHarness, holder: Actor, reader: Actor
 ) -> None:
@@ -327,6 +335,7 @@ def test_an_old_lease_object_of_another_type_stops_no_reader(monkeypatch: pytest
     assert Actor(stage, 1).do(stat(ROOT)).ok
 
 
+@pytest.mark.full
 def test_a_scan_asks_once(stage: DelegationHarness, holder: Actor, reader: Actor) -> None:
     reader.client.use_view(View.START)
     assert holder.knows(chmod(FILE, 0o600))

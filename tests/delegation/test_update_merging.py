@@ -87,6 +87,7 @@ def test_a_fold_that_would_end_otherwise_is_not_made(stage: DelegationHarness, h
     assert ends_as_told(stage, holder)
 
 
+@pytest.mark.full
 def test_replicas_end_as_the_holder_has_told(stage: DelegationHarness, holder: Actor) -> None:
     chance = Random(1)
     holder.do(by(NEIGHBOUR, vain(DIR)))

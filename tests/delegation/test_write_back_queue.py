@@ -74,6 +74,7 @@ def test_the_backlog_is_bounded(holder: Actor) -> None:
     assert sum(holder.knows(chmod((FILE, DIR)[count % 2], 0o700)) for count in range(520)) == 512
 
 
+@pytest.mark.full
 def test_a_full_backlog_need_not_be_empty_first(stage: DelegationHarness, holder: Actor) -> None:
     tickets = [holder.begin(create(DIR, b"%d" % number, file(2000 + number))) for number in range(514)]
     assert [ticket in holder.completions for ticket in tickets[-3:]] == [True, False, False]
@@ -82,6 +83,7 @@ def test_a_full_backlog_need_not_be_empty_first(stage: DelegationHarness, holder
     assert holder.restart().do(lookup(DIR, b"513")).ok
 
 
+@pytest.mark.full
 def test_updates_that_wait_keep_their_order(stage: DelegationHarness, holder: Actor) -> None:
     for number in range(512):
         holder.do(create(DIR, b"%d" % number, file(2000 + number)))
@@ -90,6 +92,7 @@ def test_updates_that_wait_keep_their_order(stage: DelegationHarness, holder: Ac
     assert statuses == [nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_ACCES, nfsstat3.NFS3_OK]
 
 
+@pytest.mark.full
 def test_an_update_whose_locks_are_in_doubt_is_not_gathered_late(holder: Actor) -> None:
     for number in range(512):
         holder.do(create(DIR, b"%d" % number, file(2000 + number)))
@@ -97,6 +100,7 @@ def test_an_update_whose_locks_are_in_doubt_is_not_gathered_late(holder: Actor) 
     assert isinstance(holder.end(ticket).error, OutcomeUnknown)
 
 
+@pytest.mark.full
 def test_a_distant_holder_unpacks_six_files_in_a_round_trip(stage: DelegationHarness) -> None:
     """From the start of the mount, into directories of ten entries."""
     holder = Actor(stage, 1, Mode.ASYNC)
@@ -115,6 +119,7 @@ def test_a_distant_holder_unpacks_six_files_in_a_round_trip(stage: DelegationHar
     assert (stage.now - began) / (holder.request_s + holder.reply_s) < 300 / 6 + 12
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("round_trip_s", "users"), [(0.02, (USER, NEIGHBOUR)), (0.1, (USER, USER))])
 def test_a_distant_holder_gathers_no_more_than_it_can_send(
     stage: DelegationHarness, round_trip_s: float, users: tuple

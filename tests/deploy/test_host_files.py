@@ -19,6 +19,9 @@ from qunfs.host import mounts
 from qunfs.host.processes import is_retired
 from qunfs.protocol.model.errors import LocalError
 
+pytestmark = pytest.mark.full
+
+
 LOGGER = """
 import logging, sys
 from qunfs.cli.output import log_to_standard_error
@@ -106,6 +109,7 @@ def test_a_server_whose_folder_was_renamed_is_not_retired(tmp_path: Path) -> Non
     assert not is_retired(one, 0)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("kind", "name"), [(DeployTarget.COMPOSE, "a"), *((DeployTarget.SYSTEMD, one) for one in ("", "a/b", "a@"))]
 )

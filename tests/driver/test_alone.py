@@ -52,6 +52,7 @@ def test_it_sleeps_at_once_if_the_replicas_are_far(fastest_s: float, stays_awake
     assert client._may_stay_awake() == stays_awake
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("how", ["alone", "together", "in the background"])
 async def test_only_a_task_that_works_alone_blocks_trio(how: str, nursery: trio.Nursery) -> None:
     """Otherwise the first of several queries would be answered before the second is sent."""

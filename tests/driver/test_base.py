@@ -15,6 +15,8 @@ from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def client(bench: Any, monkeypatch: pytest.MonkeyPatch) -> Any:

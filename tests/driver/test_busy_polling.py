@@ -10,6 +10,8 @@ import pytest
 
 from qunfs.driver import busy_polling
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def pipe() -> Iterator[tuple[select.poll, int, int]]:

@@ -13,6 +13,9 @@ from qunfs.objects import REGISTRY
 from qunfs.protocol.client.state_machine import Client, Completion
 from qunfs.protocol.model.operation import Call
 
+pytestmark = pytest.mark.full
+
+
 TASKS, ROUNDS = 8, 50
 
 

@@ -8,6 +8,8 @@ import pytest
 
 from qunfs.driver import client as driver
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def after_query(monkeypatch):

@@ -1,8 +1,11 @@
 """The run queue's length is what trio's own statistics say."""
 
+import pytest
 import trio
 
 from qunfs.driver.run_queue import run_queue
+
+pytestmark = pytest.mark.full
 
 
 async def _runnable() -> list[int]:

@@ -14,6 +14,9 @@ from tests.support.acls import ACCESS, DEFAULT, SHARED, encode, getfacl, setfacl
 from tests.support.damage import CheckedNamespace
 from tests.support.dumps import dump, grow, load, new_core, quiet, tree_of
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
 STORED = Path(__file__).with_name("dump-protocol-14.jsonl")
 """A volume /v with the default ACL ``SHARED``, in which the directory d and the file f were created."""
 

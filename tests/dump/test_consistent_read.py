@@ -13,6 +13,9 @@ from tests.support.dumps import dump, load, new_core, tree_of
 from tests.support.metadata import ROOT_USER, MetadataClient
 from tests.support.tree_invariants import check_tree
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
 ACTS_MAX = 150
 """They rest after that."""
 
@@ -59,6 +62,7 @@ class Busy:
             await service.symlink(ROOT_USER, where, name, sattr3(), b"t")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(8))
 async def test_a_tree_that_never_stands_still_is_whole_in_the_dump(bench: CheckedNamespace, seed: int) -> None:
     chance = random.Random(seed)

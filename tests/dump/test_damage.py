@@ -10,6 +10,9 @@ from tests.support.dumps import dump, load, new_core, tree_of
 from tests.support.index_damage import DIRECTORY, FILE, spoil_index
 from tests.support.tree_invariants import check_tree
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
 INDEX = (
     *("no cookie", "cookie of nothing", "cookie of another", "same cookie twice", "above the counter"),
     *("out of bounds", "below the first", "no index", "count"),

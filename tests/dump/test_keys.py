@@ -19,6 +19,9 @@ from tests.support.dumps import OK, new_core, quiet, tree_of
 from tests.support.local_qu import START_NS
 from tests.support.metadata import ROOT_USER
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 RIGHT, WRONG = b"r" * 16, b"w" * 16
 STORED = Path(__file__).with_name("dump-8a0763b.jsonl")
 

@@ -30,6 +30,9 @@ from qunfs.protocol.model.errors import LocalError
 from tests.support.damage import CheckedNamespace
 from tests.support.dumps import dump, grow, load, new_core, tree_of
 
+pytestmark = [pytest.mark.full, pytest.mark.usefixtures("autojump_clock")]
+
+
 WORDS = st.integers(0, (1 << 32) - 2)
 TIMES = st.integers(TIME_MIN, CTIME_MAX)
 COOKIES = st.integers(3, COOKIE_MAX - 1)

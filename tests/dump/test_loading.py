@@ -15,6 +15,8 @@ from tests.support.local_qu import LocalQu
 from tests.support.metadata import ROOT_USER, house_on
 from tests.support.tree_invariants import check_tree
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
 
 class Broken(Exception):
     """The process that loads has come to its end."""
@@ -43,6 +45,7 @@ def again(core: LocalQu) -> LocalQu:
     return other
 
 
+@pytest.mark.full
 async def test_a_load_that_was_broken_off_can_be_made_again(bench: CheckedNamespace) -> None:
     await grow(bench, names=120)
     data, _ = await dump(bench)

@@ -35,7 +35,7 @@ from tests.support.local_qu import LocalQu
 from tests.support.metadata import ROOT_USER
 from tests.support.tree_invariants import check_objects
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
+pytestmark = [pytest.mark.full, pytest.mark.usefixtures("autojump_clock")]
 
 CALLS_MAX = 20_000
 """A walk of these small trees that makes more calls counts as endless."""
@@ -270,6 +270,7 @@ async def test_a_file_that_flees_into_ever_new_directories_is_there(
     assert (result.written.mended, result.written.left_out) == (0, 0)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("saves", "left_out"), [(5, 0), (CALLS_MAX, 1)])
 async def test_only_a_name_that_is_saved_before_each_reading_is_left_out(
     bench: CheckedNamespace, saves: int, left_out: int
@@ -288,6 +289,7 @@ async def test_only_a_name_that_is_saved_before_each_reading_is_left_out(
     assert (b"esaved" in result.rows[ROOT]) is not bool(left_out)
 
 
+@pytest.mark.quick
 async def test_a_file_stays_although_its_extended_attribute_goes_while_it_is_read(bench: CheckedNamespace) -> None:
     file = await bench.make(ROOT, b"file")
     await bench.service.setxattr(ROOT_USER, file, b"user.x", b"x")
@@ -301,6 +303,7 @@ async def test_a_file_stays_although_its_extended_attribute_goes_while_it_is_rea
     assert result.named(ROOT, b"file") == file
 
 
+@pytest.mark.quick
 async def test_extended_attributes_of_different_moments_still_load(bench: CheckedNamespace) -> None:
     file, long = await bench.make(ROOT, b"file"), bytes(40_000)
 
@@ -343,6 +346,7 @@ async def test_a_directory_that_is_moved_once_in_the_last_reading_is_no_fault(be
     assert (await walk(bench, act)).written.left_out == 0
 
 
+@pytest.mark.quick
 async def test_a_file_with_a_name_in_a_new_directory_that_is_not_entered_is_no_fault(
     bench: CheckedNamespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -356,6 +360,7 @@ async def test_a_file_with_a_name_in_a_new_directory_that_is_not_entered_is_no_f
     assert (await walk(bench, act)).written.mended == 0
 
 
+@pytest.mark.quick
 async def test_a_file_with_all_the_names_that_it_can_have_survives_a_move(
     bench: CheckedNamespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -373,6 +378,7 @@ async def test_a_file_with_all_the_names_that_it_can_have_survives_a_move(
     assert file in (await walk(bench, act)).rows
 
 
+@pytest.mark.quick
 async def test_directories_that_a_holder_had_queued_at_the_census_are_there_or_counted(
     bench: CheckedNamespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,12 +1,17 @@
 """What was dumped and loaded is the same tree, row by row."""
 
+import pytest
+
 from qunfs.objects.ids import ROOT
 from tests.support.damage import CheckedNamespace
 from tests.support.dumps import dump, grow, load, new_core, tree_of
 from tests.support.metadata import ROOT_USER
 from tests.support.tree_invariants import check_tree
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
 
+
+@pytest.mark.full
 async def test_a_hostile_tree_survives(bench: CheckedNamespace) -> None:
     await grow(bench)
     data, written = await dump(bench)

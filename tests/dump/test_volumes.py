@@ -13,6 +13,8 @@ from qunfs.protocol.model.errors import LocalError
 from tests.support.damage import CheckedNamespace, make_volume
 from tests.support.dumps import dump, load, new_core, quiet, tree_of
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
 
 async def test_volumes_load_only_with_protocol_14(bench: CheckedNamespace) -> None:
     await bench.make(await bench.make_dir(await make_volume(bench), b"d"), b"f", size=5, store=b"s" * 16)

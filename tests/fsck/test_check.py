@@ -9,6 +9,8 @@ from qunfs.scan.namespace_database import ScanDatabase, printable
 from qunfs.scan.walk import Walk
 from tests.support.damage import CheckedNamespace, N
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
 
 async def trips(bench: CheckedNamespace) -> tuple[int, Counter[str]]:
     core = bench.checker()
@@ -17,6 +19,7 @@ async def trips(bench: CheckedNamespace) -> tuple[int, Counter[str]]:
     return core.trips, core.methods
 
 
+@pytest.mark.full
 async def test_many_objects_travel_together(bench: CheckedNamespace) -> None:
     directories = [await bench.make_dir(ROOT, b"d%d" % number) for number in range(60)]
     for directory in directories[:3]:

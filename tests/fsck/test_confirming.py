@@ -16,6 +16,8 @@ from tests.support.damage import CheckedNamespace
 from tests.support.metadata import ROOT_USER
 from tests.support.tree_invariants import check_tree
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
 
 @pytest.fixture
 def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -25,6 +27,7 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(walk, "_DIRECTORIES_TOGETHER", 1)
 
 
+@pytest.mark.full
 @pytest.mark.usefixtures("small_pages")
 async def test_no_moment_of_a_busy_namespace_looks_faulty(
     bench: CheckedNamespace, tree: dict[str, int], monkeypatch: pytest.MonkeyPatch
@@ -54,6 +57,7 @@ async def _rest() -> None:
     """Do nothing."""
 
 
+@pytest.mark.full
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("seed", range(4))
 async def test_repairs_of_a_busy_namespace_break_nothing(

@@ -12,6 +12,9 @@ from qunfs.vfs.power_cuts import PowerCuts
 from tests.support.damage import CheckedNamespace
 from tests.support.metadata import ROOT_USER
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 OTHER_STORE = bytes(range(16))
 
 

@@ -3,6 +3,8 @@
 import os
 from types import SimpleNamespace
 
+import pytest
+
 from qunfs.fsck import expired_sessions
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
@@ -11,6 +13,8 @@ from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 from qunfs.scan.object_lists import list_namespace
 from qunfs.scan.walk import SUPERUSER
 from tests.support import scan_harness as yards
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 async def test_idle_objects_that_hold_much_get_an_update(monkeypatch):

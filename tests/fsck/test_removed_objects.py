@@ -103,6 +103,7 @@ async def test_a_dead_claim_does_not_keep_a_removed_directory(yard, monkeypatch)
     assert tombstones(yard, obj) >= 5
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("answers", [False, True])
 async def test_only_a_claim_that_has_long_been_silent_is_taken_from_a_nameless_file(yard, monkeypatch, answers):
     obj, claims = await nameless(yard), ClaimClient(yard, yards.KEEPER)
@@ -148,6 +149,7 @@ async def test_a_replica_that_still_lists_a_buried_file_troubles_nobody(yard):
     assert await yard.survey(settle=True) == ({live: b""}, {})
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("is_buried", [False, True])
 async def test_a_name_of_a_removed_file_is_taken_away(yard, is_buried):
     """A link count that is too low lets a file go while it has a name."""

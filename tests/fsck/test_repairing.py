@@ -13,6 +13,8 @@ from tests.support.index_damage import DIRECTORY, FILE, SYMLINK, cookie_key, spo
 from tests.support.metadata import ALICE, ROOT_USER
 from tests.support.tree_invariants import check_tree
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
 
 async def test_a_sound_tree_has_no_faults(bench: CheckedNamespace, tree: dict[str, int]) -> None:
     report = await bench.check()

@@ -9,6 +9,8 @@ from tests.support.damage import CheckedNamespace, make_volume
 from tests.support.index_damage import DIRECTORY, FILE
 from tests.support.metadata import ROOT_USER
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
 
 @pytest.mark.parametrize(("home", "at"), [("/v", ""), ("", "/v"), ("/v", "/w"), ("/w", "/v/lost+found")])
 async def test_a_name_across_a_border_is_reported_with_a_remedy_that_works(

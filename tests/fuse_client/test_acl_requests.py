@@ -146,7 +146,6 @@ def test_writes_are_committed_before_an_acl_is_set(mount, mounter, namespace):
         assert (other / "f").stat().st_size == 4
 
 
-@pytest.mark.quick
 def test_too_many_entries_are_refused_and_the_log_names_the_limit(mount):
     os.setxattr(mount.path, DEFAULT, encode(with_entries(32)))
     with refused(errno.E2BIG):

@@ -10,6 +10,8 @@ from tests.fuse_client.crashes import crash
 from tests.support.file_io import write_in_place
 from tests.support.syscalls import in_child
 
+pytestmark = pytest.mark.full
+
 
 def append(path: Path, *pieces: bytes) -> None:
     """As a shell does: Python's own open() asks for the size, and so refreshes what the kernel knows."""

@@ -12,6 +12,9 @@ from qunfs.vfs.name_cache import PATIENCE_MIN
 from tests.support.fuse_mounts import FROZEN, needs_stacks
 from tests.support.syscalls import as_user, refused
 
+pytestmark = pytest.mark.full
+
+
 USER = 1234
 CREATE, EXCLUSIVE = os.O_CREAT | os.O_WRONLY, os.O_CREAT | os.O_EXCL | os.O_RDWR
 OPENAT = {"x86_64": 257, "aarch64": 56}.get(os.uname().machine)

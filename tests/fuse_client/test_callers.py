@@ -42,7 +42,6 @@ def of_group(path, mode, group=GROUP):
     os.chmod(path, mode)
 
 
-@pytest.mark.quick
 def test_a_member_of_a_group_has_its_rights(hidden):
     for name, group in (("d", GROUP), ("e", OTHER_GROUP), ("d/sub", 62002)):
         (hidden / name).mkdir()

@@ -21,7 +21,7 @@ from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
 from tests.support.syscalls import needs_root, refused
 
-pytestmark = needs_root
+pytestmark = [pytest.mark.full, needs_root]
 
 USER, FIRST, COUNT = 61001, 200_001, 1000
 """A user, who is root in a container of its own, and the users whom that has besides."""

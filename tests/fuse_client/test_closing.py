@@ -5,6 +5,7 @@ import random
 from types import SimpleNamespace
 
 import pyfuse3
+import pytest
 import trio
 import trio.testing
 
@@ -16,6 +17,9 @@ from qunfs.vfs.write_back import WriteBack
 from tests.support.delegation_calls import DIR, SERVERS, stat
 from tests.support.delegation_harness import Actor, DelegationHarness
 from tests.support.journal_samples import FIELDS
+
+pytestmark = pytest.mark.full
+
 
 USER = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=0)
 

@@ -11,6 +11,8 @@ from qunfs.vfs.content_store import read_all
 from tests.fuse_client.crashes import content_file
 from tests.support.syscalls import refused
 
+pytestmark = pytest.mark.full
+
 
 @pytest.mark.parametrize("left", [0, 4])
 def test_contents_that_are_short_without_a_power_cut(mounter, namespace, left):

@@ -26,6 +26,9 @@ from qunfs.vfs.name_cache import NameCache
 from tests.support.journal_samples import FIELDS
 from tests.support.served_namespace import SERVERS, new_core
 
+pytestmark = pytest.mark.full
+
+
 WHO, THREAD = Credentials(0, 0), 1 << 30
 GUARDED = createmode3.GUARDED
 CONTEXT = SimpleNamespace(uid=0, gid=0, umask=0, pid=THREAD)

@@ -15,6 +15,9 @@ from qunfs.fuse_client.page_cache import KernelCaches, PageCacheIO
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.open_file import OpenFile
 
+pytestmark = pytest.mark.full
+
+
 ROUNDS = 150
 FOLLOWER = """
 import os, sys

@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.syscalls import as_user, needs_root
 
-pytestmark = needs_root
+pytestmark = [pytest.mark.full, needs_root]
 
 SOMEBODY = 61001
 

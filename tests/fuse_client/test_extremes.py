@@ -10,6 +10,9 @@ from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.nfs.types import fattr3, ftype3
 from tests.support.syscalls import needs_root, refused
 
+pytestmark = pytest.mark.full
+
+
 SECOND = 1_000_000_000
 FIRST, LAST = -(1 << 63), (1 << 63) - 1
 

@@ -10,6 +10,9 @@ import pytest
 from tests.support.libc import fallocate
 from tests.support.syscalls import refused
 
+pytestmark = pytest.mark.full
+
+
 MIB = 1 << 20
 
 

@@ -28,6 +28,9 @@ from tests.support.fuse_mounts import FuseMount, Mounter
 from tests.support.journal_samples import FIELDS
 from tests.support.served_namespace import Namespace, new_core
 
+pytestmark = pytest.mark.full
+
+
 OLD = b"0123456789"
 PATIENCE_S = 60.0
 USER = SimpleNamespace(uid=0, gid=0, umask=0, pid=1)

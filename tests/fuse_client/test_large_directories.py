@@ -104,7 +104,6 @@ async def site(tmp_path, monkeypatch, nursery, autojump_clock):
     store.close()
 
 
-@pytest.mark.quick(cases=["by inode"])
 @pytest.mark.parametrize("order", ["listed", "by name", "by inode"])
 async def test_a_program_that_goes_in_order_gets_batches(site, autojump_clock, order):
     await site.fill()

@@ -4,6 +4,8 @@ import os
 import random
 from types import SimpleNamespace
 
+import pytest
+
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
@@ -11,6 +13,9 @@ from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.content_store import ContentStore
 from tests.support.served_namespace import new_core
+
+pytestmark = pytest.mark.full
+
 
 USER = SimpleNamespace(uid=0, gid=0, umask=0, pid=1)
 

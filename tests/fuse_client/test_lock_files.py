@@ -16,6 +16,9 @@ from tests.support.fuse_mounts import FROZEN, _checked
 from tests.support.served_namespace import SERVERS
 from tests.support.syscalls import as_user
 
+pytestmark = pytest.mark.full
+
+
 OPENS = 40
 
 

@@ -11,6 +11,8 @@ from tests.fuse_client.cold_mount import (
     site,  # noqa: F401 - a fixture
 )
 
+pytestmark = pytest.mark.full
+
 
 @pytest.mark.parametrize("pause_s", [0, 0.1])
 async def test_later_links_cost_as_the_first(site, autojump_clock, pause_s):  # noqa: F811 - the fixture

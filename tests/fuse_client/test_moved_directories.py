@@ -13,6 +13,8 @@ from tests.support.paths import OPTIONS, RENAME_EXCHANGE, held, opened, rename2
 from tests.support.served_namespace import Namespace
 from tests.support.syscalls import refused
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture(scope="module", params=["seen", "hidden"])
 def mounts(request):

@@ -14,6 +14,9 @@ from qunfs.objects.ids import ROOT
 from qunfs.vfs.content_store import ContentStore
 from tests.support.served_namespace import new_core
 
+pytestmark = pytest.mark.full
+
+
 USER = SimpleNamespace(uid=0, gid=0, umask=0, pid=1)
 
 

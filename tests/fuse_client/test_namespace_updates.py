@@ -9,6 +9,9 @@ import pytest
 
 from tests.support.syscalls import needs_root, refused
 
+pytestmark = pytest.mark.full
+
+
 RENAME_NOREPLACE, RENAME_EXCHANGE = 1, 2
 
 
@@ -73,7 +76,6 @@ def make(directory, count):
     return names
 
 
-@pytest.mark.full
 def test_a_long_listing(m):
     names = make(m, 400)
     assert sorted(os.listdir(m)) == names

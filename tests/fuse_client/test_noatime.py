@@ -4,6 +4,8 @@ import os
 
 import pytest
 
+pytestmark = pytest.mark.full
+
 
 @pytest.mark.parametrize("noatime", [0, 1])
 def test_reading_moves_access_times_unless_the_option_is_given(mounter, namespace, noatime):

@@ -12,7 +12,10 @@ from tests.support.fuse_mounts import needs_calls
 from tests.support.programs import eventually
 from tests.support.syscalls import in_child, refused
 
+pytestmark = pytest.mark.full
 
+
+@pytest.mark.quick
 def test_what_is_written_is_read_back(m):
     (m / "f").write_bytes(b"hello")
     assert (m / "f").read_bytes() == b"hello"
@@ -20,12 +23,14 @@ def test_what_is_written_is_read_back(m):
     assert (m / "f").stat().st_blocks == 1
 
 
+@pytest.mark.quick
 def test_large_contents(m):
     data = os.urandom(3_000_001)
     (m / "f").write_bytes(data)
     assert (m / "f").read_bytes() == data
 
 
+@pytest.mark.quick
 def test_create_modes(m):
     fd = os.open(m / "f", os.O_CREAT | os.O_EXCL | os.O_RDWR, 0o444)
     assert os.write(fd, b"x") == 1
@@ -48,6 +53,7 @@ def test_append(m):
     assert (m / "f").read_bytes() == b"one two three a b"
 
 
+@pytest.mark.quick
 def test_holes_and_offsets(m):
     fd = os.open(m / "f", os.O_CREAT | os.O_RDWR)
     os.pwrite(fd, b"end", 10_000)

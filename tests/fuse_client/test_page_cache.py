@@ -19,6 +19,9 @@ from qunfs.fuse_client.page_cache import reader_of as thread_of
 from qunfs.vfs import commits, replicated_backend
 from tests.support.file_layers import ALICE, blocks, mount
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 __all__ = ["blocks", "mount"]
 
 

@@ -28,6 +28,7 @@ from tests.support.served_namespace import SERVERS, new_core
 FILE = fattr3(ftype3.NF3REG, 0o640, 1, 10, 20, 1000, 1000, (0, 0), 0, 77, 1, 2, 3)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("raised", "number"),
     [
@@ -54,6 +55,7 @@ async def test_a_handler_raises_nothing_but_errno(raised, number, caplog):
     assert any(record.exc_info for record in caplog.records if record.levelno == logging.ERROR) == bug
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("request_", "arguments"), [("getattr", [ROOT]), ("lookup", [ROOT, b"f"])])
 async def test_a_short_cut_raises_nothing_but_errno(tmp_path, monkeypatch, request_, arguments):
     with closing(ContentStore(tmp_path)) as store:
@@ -65,6 +67,7 @@ async def test_a_short_cut_raises_nothing_but_errno(tmp_path, monkeypatch, reque
     assert caught.value.errno == errno.EIO
 
 
+@pytest.mark.full
 async def test_cancellation_passes_a_handler():
     @handler
     async def body():

@@ -15,6 +15,8 @@ from qunfs.fuse_client import caller_memory, caller_syscalls
 from tests.support.fuse_mounts import needs_calls
 from tests.support.programs import PATIENCE_S, eventually
 
+pytestmark = pytest.mark.full
+
 
 def open_call(address):
     return max(caller_syscalls._FLAGS_AT, key=int) + b" 0xffffff9c %#x 0x0 0x0" % address

@@ -22,6 +22,9 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp
 from tests.fuse_client.cold_mount import FAR_S, NEAR_S, OPEN, OWNER, site
 
+pytestmark = pytest.mark.full
+
+
 __all__ = ["site"]
 
 
@@ -177,7 +180,6 @@ async def test_nearby_too_if_they_were_listed_before(site, autojump_clock):
     assert await site.waits(site.stat_all(top, 8, (4,))) <= 3 + 4
 
 
-@pytest.mark.full
 async def test_a_large_directory_is_fetched_only_for_who_goes_through_it(site, autojump_clock):
     top = await top_of(site, 300)
     await trio.sleep(1)
@@ -258,6 +260,7 @@ async def test_histories_that_are_held_are_not_fetched_again(site, autojump_cloc
     assert not [call for _, calls in site.core.calls for call in calls if call.for_update]
 
 
+@pytest.mark.quick
 async def test_a_soft_mount_outlives_what_it_gives_up_in_the_background(site, autojump_clock, nursery):
     given_up = trio.Event()
 

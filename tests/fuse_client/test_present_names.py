@@ -14,6 +14,9 @@ from tests.support.paths import OPTIONS, RENAME_EXCHANGE, RENAME_NOREPLACE, held
 from tests.support.served_namespace import Namespace
 from tests.support.syscalls import as_user, refused
 
+pytestmark = pytest.mark.full
+
+
 USER = 1234
 
 

@@ -33,6 +33,9 @@ from tests.support.file_layers import SEAL, Blocks
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 from tests.support.simulated_clock import WALL_ORIGIN_NS
 
+pytestmark = pytest.mark.full
+
+
 DEEP = b"a/b/c/d/f"
 STRANGER = SimpleNamespace(uid=2000, gid=2000, umask=0, pid=(1 << 30) + 1)
 

@@ -3,6 +3,8 @@
 from contextlib import closing
 from types import SimpleNamespace
 
+import pytest
+
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
@@ -13,6 +15,8 @@ from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.name_cache import NameCache
 from tests.support.local_qu import START_NS, LocalQu
 from tests.support.metadata import ROOT_USER, house_on
+
+pytestmark = pytest.mark.full
 
 
 async def test_the_first_use_after_a_refusal_asks_the_replicas(tmp_path):

@@ -13,6 +13,9 @@ from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.vfs.errors import StatusError
 from tests.support.file_layers import ALICE, blocks, mount
 
+pytestmark = pytest.mark.full
+
+
 __all__ = ["blocks", "mount"]
 
 

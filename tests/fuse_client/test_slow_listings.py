@@ -15,6 +15,9 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.content_store import ContentStore
 from tests.support.served_namespace import new_core
 
+pytestmark = pytest.mark.full
+
+
 TIMEOUT_S = 0.2
 USER = SimpleNamespace(uid=0, gid=0, umask=0, pid=1)
 

@@ -24,6 +24,9 @@ from tests.support.journal_samples import FIELDS
 from tests.support.served_namespace import SERVERS, new_core
 from tests.support.syscalls import as_user, in_child, refused
 
+pytestmark = pytest.mark.full
+
+
 LIBC = ctypes.CDLL(None, use_errno=True)
 CREATE_RULESET, RESTRICT_SELF, NO_NEW_PRIVS = 444, 446, 38
 WRITE_FILE, TRUNCATE = 1 << 1, 1 << 14

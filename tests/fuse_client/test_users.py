@@ -13,7 +13,7 @@ import pytest
 from qunfs.fuse_client.callers import CredentialCache
 from tests.support.syscalls import as_user, in_child, needs_root, refused
 
-pytestmark = needs_root
+pytestmark = [pytest.mark.full, needs_root]
 
 ALICE, BOB = 61001, 61002
 

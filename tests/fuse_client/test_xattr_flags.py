@@ -5,7 +5,12 @@ import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from tests.support.syscalls import refused
+
+pytestmark = pytest.mark.full
+
 
 ROUNDS = 40
 

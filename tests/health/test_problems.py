@@ -52,12 +52,14 @@ def codes(found):
     return [one.code.name for one in found]
 
 
+@pytest.mark.full
 def test_a_healthy_cluster_allows_everything(made):
     view = view_of(made)
     assert (problems(view), verdict(view).health, faults_left(view)) == ([], Health.HEALTHY, 1)
     assert not any(obstacles(view, action, server) for action in Action for server in (None, 0))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("code", Code, ids=lambda code: code.name)
 def test_every_code_against_every_action(made, code):
     view, (health, refused) = view_of(made, **CASES[code.name]), EXPECTED[code.name]
@@ -88,6 +90,7 @@ def test_links_to_a_server_do_not_block_its_replacement(made):
     assert all(obstacles(view, action, 0) for action in (Action.STOP, Action.REBUILD)), "it could not come back"
 
 
+@pytest.mark.full
 def test_faults_are_counted_by_server(tmp_path):
     made = cluster.create(tmp_path / "c", b=0, t=2, clients=1, contents="replicated")
     one = view_of(made, {0: {"room": "none", "unreached": [(1, ""), (2, "")]}}, {0: {"losses": 1}})

@@ -25,6 +25,7 @@ def _told(six: Cluster, *tellers: int, value: object) -> ClusterStatus:
 WRONG_DATA = ((3, "wrong-data", 2, 10, 20),)
 
 
+@pytest.mark.full
 def test_a_replica_s_word_is_suspicion_and_that_of_more_than_can_lie_is_proof(six: Cluster) -> None:
     (alone,) = suspects(_told(six, 1, value=WRONG_DATA), [])
     assert (alone["server"], alone["evidence"], alone["proof"]) == (3, "wrong-data", False)

@@ -76,6 +76,7 @@ def test_the_topmost_device_counts(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert mounts.device_at(Path("/srv")) is None
 
 
+@pytest.mark.full
 def test_records_of_processes_that_run_are_listed_and_others_cleared(made: Cluster) -> None:
     program = "import sys; print(flush=True); sys.stdin.read()"
     command = [sys.executable, "-c", program, str(made.directory)]
@@ -94,6 +95,7 @@ def test_records_of_processes_that_run_are_listed_and_others_cleared(made: Clust
         alive.communicate()
 
 
+@pytest.mark.full
 def test_a_process_serves_a_mount_point_when_its_command_line_says_so(tmp_path: Path) -> None:
     program = tmp_path / "qunfs"
     program.write_text("import sys; print(flush=True); sys.stdin.read()")

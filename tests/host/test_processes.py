@@ -13,6 +13,8 @@ from qunfs.cluster import Cluster
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 
+pytestmark = pytest.mark.full
+
 
 def test_started_replicas_listen_and_are_found_until_they_are_stopped(
     made: Cluster, running: Callable[..., None]

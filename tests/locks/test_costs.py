@@ -9,6 +9,8 @@ from qunfs.nfs.types import sattr3
 from tests.locks.lockers import lock
 from tests.support.file_layers import ALICE
 
+pytestmark = pytest.mark.full
+
 
 class Dropped(list):
     """This stands for a kernel, and lists the files whose pages it is told to drop."""

@@ -24,6 +24,8 @@ from qunfs.vfs.lock_coherence import TrioRuntime
 from tests.locks.lockers import TRIP_S, fails, lock, revoke
 from tests.support.file_layers import ALICE, BOB
 
+pytestmark = pytest.mark.full
+
 
 def raw_claim(site, **rest):
     return Claim(site.core.client.to_bytes(4, "big") + bytes(20), **rest)

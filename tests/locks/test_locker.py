@@ -19,9 +19,13 @@ from qunfs.vfs.errors import StatusError
 from tests.locks.lockers import claims_on, fails, lock, revoke
 from tests.support.file_layers import ALICE, BOB, SUPERUSER
 
+pytestmark = pytest.mark.full
+
+
 # --- excluding --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 async def test_ranges_and_kinds_exclude_as_on_one_machine(site, clock):
     a, b = site(), site()
     obj = await a.create()
@@ -45,6 +49,7 @@ async def test_a_claim_without_a_lock_refuses_nobody(site, clock):
         one.locker.unlock(lock(obj))
 
 
+@pytest.mark.quick
 async def test_a_locker_that_is_alone_makes_no_operation_for_a_lock(site, clock):
     a = site()
     obj = await a.create()

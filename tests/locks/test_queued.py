@@ -27,6 +27,9 @@ from tests.support.delegation_calls import DIR, FILE, USER, chmod, create, file,
 from tests.support.delegation_harness import DelegationHarness
 from tests.support.file_layers import ALICE, BOB
 
+pytestmark = pytest.mark.full
+
+
 LOCKED, PUBLIC = file(7), file(9)
 STRANGER = Credentials(1500, 1500)
 
@@ -141,6 +144,7 @@ def ledger(monkeypatch):
     return Overlay(NO_ROWS, b"", {})
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("doors", [1, 3, 50])
 def test_a_ledger_is_bounded_and_lets_no_revoked_claim_pass(ledger, doors):
     claims = [claim_of(number, 1 + (25 + 7 * number) % doors) for number in range(1, 101)]
@@ -151,6 +155,7 @@ def test_a_ledger_is_bounded_and_lets_no_revoked_claim_pass(ledger, doors):
     assert holds(ledger, claim_of(101, 1), 92)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("doors", [1, 50])
 def test_a_flood_takes_nothing_from_doors_that_its_client_cannot_open(ledger, doors):
     for number, uid in enumerate((10, 9000), 1):
@@ -164,6 +169,7 @@ def test_a_flood_takes_nothing_from_doors_that_its_client_cannot_open(ledger, do
     assert not holds(ledger, claim_of(3, 6000, 0o660))
 
 
+@pytest.mark.quick
 def test_a_file_that_was_opened_up_gives_no_door_to_its_owner_s_other_files(ledger):
     noted = [note(ledger, claim_of(number), who=STRANGER) for number in range(1, 11)]
     assert noted == [True] * 8 + [False] * 2
@@ -183,12 +189,14 @@ def test_a_claim_stays_if_its_revocation_cannot_be_noted(stage, holder, monkeypa
     assert (status, len(rows)) == (nfsstat3.NFS3ERR_ACCES, 1)
 
 
+@pytest.mark.quick
 def test_a_revocation_must_say_whose_it_is():
     views = {obj: Overlay(NO_ROWS, b"", {}) for obj in (LOCKED, mailbox_of(0), revocation_list_of(0))}
     with pytest.raises(ValueError, match="who revokes"):
         REGISTRY.find(REVOKE, 1).body(views, Context(tuple(views), (bytes(24), 0), USER, 0))
 
 
+@pytest.mark.quick
 def test_a_ledger_forgets_old_names_and_pages(ledger):
     for number, (client, now) in enumerate(((2, 0), (3, 0), (3, 1), (4, 1 + revocations.KEPT_NS)), 1):
         note(ledger, claim_of(number), now, client)
@@ -197,6 +205,7 @@ def test_a_ledger_forgets_old_names_and_pages(ledger):
     assert holds(ledger, claim_of(5), 2)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("door", [b"u1000", b"g1000", b"o"])
 def test_the_ledger_of_an_earlier_release_counts_until_it_is_old(ledger, door):
     revoked, other = claim_of(2, mode=0o666), claim_of(9, mode=0o666)
@@ -220,6 +229,7 @@ def test_only_its_client_hears_a_bell(stage, holder):
         assert isinstance(hear(stage.other, lease).error, OperationRefused)
 
 
+@pytest.mark.quick
 def test_a_guard_names_only_the_ledger_of_its_own_client():
     argument = (guard_of(0, [(2).to_bytes(4, "big") + claim_of(0)[4:]]),)
     context = Context((FILE, revocation_list_of(2)), argument, USER, 0, new_lease(1, b"tag", 1))
@@ -286,6 +296,7 @@ async def test_the_guard_has_the_claims_under_which_the_user_holds_locks(site, c
     assert guards == [guard_of(1, [claim.name + claim.access for claim in await claims_on(a, held)]), b""]
 
 
+@pytest.mark.quick
 def test_no_variant_of_a_method_hides_the_age_of_its_blocks():
     variants = {
         prefix + name for prefix in (UNDER, UNLESS) for name in (COMMIT, PUSH) if REGISTRY.find(prefix + name, 1)

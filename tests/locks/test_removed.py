@@ -19,6 +19,8 @@ from qunfs.protocol.model.operation import FINAL_KEY
 from tests.locks.lockers import claims_on, fails, lock
 from tests.support.file_layers import ALICE, BOB, SUPERUSER
 
+pytestmark = pytest.mark.full
+
 
 async def remove(site, name=b"f"):
     assert not (await site.service.remove(SUPERUSER, ROOT, name)).status

@@ -138,6 +138,7 @@ def _reading(obj: int, argument: object = (b"", 0), who: Credentials = CRED) -> 
 # ---- Passes
 
 
+@pytest.mark.full
 def test_a_new_file_system_has_its_root(scene: MirrorScene) -> None:
     assert scene.update()
     assert ATTRIBUTES_ROW in rows_in(scene.mirror, ROOT)

@@ -62,6 +62,7 @@ def test_a_mutant_that_nothing_notices_survives() -> None:
     assert [v.sound for v in (survived, untried, superfluous)] == [False, False, True]
 
 
+@pytest.mark.full
 def test_the_table_for_documents(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--only", QUICK[0], "--quick", "--markdown"]) == 0
     rows = [line.split(" | ") for line in capsys.readouterr().out.splitlines() if line.startswith(f"| `{QUICK[0]}`")]
@@ -81,6 +82,7 @@ def test_a_function_can_be_replaced_for_one_caller() -> None:
     assert (_add(1, 2), _double(2)) == (3, -4)
 
 
+@pytest.mark.full
 def test_a_patch_point_that_moved_is_not_a_dead_mutant(monkeypatch: pytest.MonkeyPatch) -> None:
     def with_other_parameters() -> None:
         replace_function(VersionStore.roll, lambda self: None)

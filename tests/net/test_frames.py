@@ -14,6 +14,7 @@ def stream_of(payloads: list[bytes]) -> bytes:
     return b"".join(frame_header(len(payload), FRAME_MAX) + payload for payload in payloads)
 
 
+@pytest.mark.full
 @given(st.lists(st.binary(max_size=FRAME_MAX)), st.lists(st.integers(1, 300)))
 def test_payloads_survive_any_cutting_of_the_stream(payloads: list[bytes], cuts: list[int]) -> None:
     stream, decoder, out = stream_of(payloads), FrameDecoder(FRAME_MAX), []

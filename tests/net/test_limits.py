@@ -13,6 +13,9 @@ from qunfs.net.limits import NetworkLimits
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.server.fair_scheduler import FairScheduler
 
+pytestmark = pytest.mark.full
+
+
 FRAME_MAX = DEFAULT_LIMITS.frame_bytes_max
 
 

@@ -20,6 +20,9 @@ from qunfs.net.tls import Peer, TlsChannel
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 
+pytestmark = pytest.mark.full
+
+
 FRAME_MAX = DEFAULT_LIMITS.frame_bytes_max
 
 
@@ -445,6 +448,7 @@ def test_an_end_outside_poll_wakes_the_loop(bench: Any) -> None:
     assert client.closed == [(at_client, "not needed")]
 
 
+@pytest.mark.quick
 def test_a_failed_dial_inside_a_handler_is_told_in_the_next_wakeup(bench: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """A caller that dials again at once must not starve the rest."""
     client = bench.client()
@@ -465,6 +469,7 @@ def test_a_failed_dial_inside_a_handler_is_told_in_the_next_wakeup(bench: Any, m
 # Wake-ups
 
 
+@pytest.mark.quick
 def test_wake_from_a_thread_ends_an_endless_poll(bench: Any) -> None:
     client = bench.client()
     polling = threading.Thread(target=client.reactor.poll, args=(-1,), daemon=True)
@@ -474,6 +479,7 @@ def test_wake_from_a_thread_ends_an_endless_poll(bench: Any) -> None:
     assert not polling.is_alive()
 
 
+@pytest.mark.quick
 def test_a_wake_before_poll_is_not_lost(bench: Any) -> None:
     client = bench.client()
     client.reactor.wake()
@@ -483,6 +489,7 @@ def test_a_wake_before_poll_is_not_lost(bench: Any) -> None:
     assert select.select([client.reactor.fileno()], [], [], 0)[0] == []
 
 
+@pytest.mark.quick
 def test_wake_after_close_does_nothing(bench: Any) -> None:
     client = bench.client()
     client.reactor.close()
@@ -502,6 +509,7 @@ def test_the_descriptor_is_readable_when_a_frame_arrives(bench: Any) -> None:
     assert server.payloads == [b"ding"]
 
 
+@pytest.mark.quick
 def test_other_descriptors_are_watched_too(bench: Any) -> None:
     client = bench.client()
     end, other_end = os.pipe()

@@ -9,6 +9,8 @@ from qunfs.cluster import Cluster
 from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
 from qunfs.protocol.model.errors import LocalError
 
+pytestmark = pytest.mark.full
+
 
 def _without(cluster: Cluster, name: str) -> PeerDirectory:
     left = tuple(client for client in cluster.clients if client.name != name)

@@ -14,7 +14,10 @@ from qunfs.protocol.model.errors import LocalError, MalformedMessage
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from tests.support.reactors import shake_hands
 
+pytestmark = pytest.mark.full
 
+
+@pytest.mark.quick
 def test_both_ends_know_the_other(bench: Any) -> None:
     at_client, at_server = bench.connect(bench.client("client-2"), bench.server(3))
     assert at_client.peer == Peer("server", 3)
@@ -111,12 +114,14 @@ def test_connections_per_peer_are_bounded(bench: Any) -> None:
     bench.connect(bench.client("client-2"), server)
 
 
+@pytest.mark.quick
 def test_a_certificate_without_its_key_is_our_own_error(cluster: Cluster) -> None:
     one, two = cluster.server_tls(1), cluster.server_tls(2)
     with pytest.raises(LocalError, match="unusable as TLS certificate and key"):
         make_contexts(TlsIdentity(one.peer, one.certificate, two.key), cluster.peers)
 
 
+@pytest.mark.quick
 def test_a_shared_certificate_is_our_own_error() -> None:
     with pytest.raises(LocalError, match="same certificate"):
         PeerDirectory({Peer("server", 0): b"x", Peer("client", 1): b"x"})

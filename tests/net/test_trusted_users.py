@@ -7,6 +7,8 @@ import pytest
 
 from qunfs.net.unix_sockets import is_trusted
 
+pytestmark = pytest.mark.full
+
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can be somebody else")
 @pytest.mark.parametrize("user", [1000, 3_000_000_000])

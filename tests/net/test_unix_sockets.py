@@ -25,7 +25,7 @@ SOMEBODY = 12345
 """A user other than the tests'."""
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can be somebody else")
 
-pytestmark = pytest.mark.parametrize("bench", ["local"], indirect=True)
+pytestmark = [pytest.mark.full, pytest.mark.parametrize("bench", ["local"], indirect=True)]
 
 
 def frame(payload: bytes) -> bytes:

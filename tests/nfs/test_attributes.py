@@ -17,6 +17,9 @@ from qunfs.protocol.model.operation import Credentials
 from tests.support.local_qu import START_NS
 from tests.support.metadata import ALICE, BOB, CAROL, ROOT_USER
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
 OK, PERM, ACCES = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_PERM, nfsstat3.NFS3ERR_ACCES
 ALL = 0x3F
 STORE, OTHER_STORE = b"A" * 16, b"B" * 16

@@ -25,6 +25,9 @@ from tests.support.local_qu import START_NS
 from tests.support.metadata import ROOT_USER, N
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
 SMALL, LARGE = 100, 100_000
 FACTOR_MAX = 1.5
 
@@ -90,6 +93,7 @@ async def costs_in(service, directory, entries, count):
     return costs
 
 
+@pytest.mark.full
 @pytest.mark.pure
 async def test_costs_do_not_grow(house, monkeypatch):
     monkeypatch.setattr(house.core.state, "dump", dict)  # a full comparison would be counted as well
@@ -105,6 +109,7 @@ async def test_costs_do_not_grow(house, monkeypatch):
         assert sum(few[row] for row in rows) < 400
 
 
+@pytest.mark.full
 @pytest.mark.pure
 async def test_costs_do_not_grow_in_the_client_the_replica_and_its_store():
     """Function calls of everything between the service and the rows of a store, for one replica."""

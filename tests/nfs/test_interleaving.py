@@ -2,6 +2,7 @@
 
 import random
 
+import pytest
 import trio
 
 from qunfs.nfs.calls import ATTEMPTS, Reply
@@ -9,6 +10,9 @@ from qunfs.nfs.types import createmode3, nfsstat3, sattr3
 from qunfs.protocol.model.operation import Answer
 from tests.support.metadata import ALICE, ROOT_USER
 from tests.support.tree_invariants import check_tree
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
 
 OK = nfsstat3.NFS3_OK
 
@@ -27,6 +31,7 @@ async def test_remove_takes_what_the_name_is_bound_to_by_then(house, root):
     check_tree(house.core.state)
 
 
+@pytest.mark.full
 async def test_remove_of_a_name_that_others_keep_rebinding_ends(house, root):
     await house.make(root, b"f")
     other = house.other()
@@ -95,6 +100,7 @@ async def test_lookup_of_a_file_that_is_being_made(house, root):
     assert (got.status, got.object, answers) == (OK, file, [])
 
 
+@pytest.mark.full
 async def test_lookup_of_a_name_that_others_keep_rebinding_ends(house, root):
     await house.make(root, b"f")
     other, core = house.other(), house.core
@@ -224,6 +230,7 @@ async def test_an_operation_issued_again_answers_what_took_effect(house, root):
     assert house.core.state.dump() == before
 
 
+@pytest.mark.full
 async def test_hundreds_of_conflicting_moves_keep_the_tree_whole(house, root):
     """Several clients move directories and files about at once, in every possible and impossible direction."""
     directories = [root]

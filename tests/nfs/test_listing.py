@@ -1,6 +1,11 @@
+import pytest
+
 from qunfs.nfs.types import COOKIE_VERIFIER, ftype3, nfsstat3, sattr3
 from qunfs.objects.ids import is_directory
 from tests.support.metadata import ALICE, BOB, ROOT_USER
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
 
 OK = nfsstat3.NFS3_OK
 
@@ -90,6 +95,7 @@ async def test_bad_arguments(house, root):
     assert (got.entries, got.eof) == ((), True)
 
 
+@pytest.mark.full
 async def test_readdirplus(house, root):
     directory = await house.make_dir(root, b"d", ALICE)
     for i in range(300):

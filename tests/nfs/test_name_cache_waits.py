@@ -13,6 +13,9 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
 from tests.support.served_namespace import SERVERS, new_core
 
+pytestmark = pytest.mark.full
+
+
 WHO = Credentials(0, 0)
 STEPS = {
     "create": lambda service, name: service.create(WHO, ROOT, name, createmode3.GUARDED),

@@ -6,6 +6,9 @@ from qunfs.objects.state import ATTRIBUTES_ROW, pack_entry, unpack_attributes
 from tests.support.metadata import ALICE, BOB, CAROL, ROOT_USER, N
 from tests.support.tree_invariants import check_tree
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
 OK, PERM, ACCES = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_PERM, nfsstat3.NFS3ERR_ACCES
 IO, NOENT, EXIST, STALE, INVAL = (
     nfsstat3.NFS3ERR_IO,

@@ -4,6 +4,9 @@ from qunfs.nfs.types import RENAME_EXCHANGE, RENAME_NOREPLACE, nfsstat3, sattr3
 from tests.support.metadata import ALICE, BOB, ROOT_USER
 from tests.support.tree_invariants import check_tree
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
 OK, PERM, ACCES = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_PERM, nfsstat3.NFS3ERR_ACCES
 NOENT, EXIST, INVAL = nfsstat3.NFS3ERR_NOENT, nfsstat3.NFS3ERR_EXIST, nfsstat3.NFS3ERR_INVAL
 ISDIR, NOTDIR, NOTEMPTY = nfsstat3.NFS3ERR_ISDIR, nfsstat3.NFS3ERR_NOTDIR, nfsstat3.NFS3ERR_NOTEMPTY

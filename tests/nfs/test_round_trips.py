@@ -12,6 +12,9 @@ from tests.support.metadata import ROOT_USER, N
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 from tests.support.simulated_clock import WALL_ORIGIN_NS
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
 UNCHECKED, GUARDED, EXCLUSIVE = createmode3.UNCHECKED, createmode3.GUARDED, createmode3.EXCLUSIVE
 U = ROOT_USER
 SEED = 7
@@ -142,6 +145,7 @@ def test_every_procedure_is_in_the_table():
     assert list(TABLE) == list(CASES)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("case", CASES)
 async def test_the_table_is_right(case):
     house = CountingClient()

@@ -11,6 +11,9 @@ from tests.support.acls import DEFAULT, SHARED, setfacl
 from tests.support.metadata import house_on
 from tests.support.nfs_caller import ok
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 __all__ = ["nfs", "site", "top"]
 
 NOBODY = 65534

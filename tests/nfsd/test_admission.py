@@ -22,6 +22,9 @@ from tests.support.nfs_caller import DENIED, ok
 from tests.support.nfs_tcp import LARGEST, listening, record
 from tests.support.rfc1813 import GUARDED, UNSTABLE
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 __all__ = ["nfs", "site", "top"]
 
 OWN, OTHER = 1000, 1001
@@ -154,6 +157,7 @@ def test_without_the_kernels_word_only_a_reserved_port_counts(monkeypatch, caplo
     assert ("AF_NETLINK" in caplog.text) == (uid is None)
 
 
+@pytest.mark.quick
 def test_every_documented_mount_is_without_set_id_programs_and_devices():
     repository = Path(__file__).parents[2]
     text = "".join(page.read_text() for page in (repository / "README.md", *repository.glob("docs/**/*.md")))

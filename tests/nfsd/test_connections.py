@@ -22,6 +22,9 @@ from tests.support.nfs_caller import SUCCESS, ok, result_in
 from tests.support.nfs_tcp import LARGEST, PATIENCE_S, calls_at, held, listening, record, until
 from tests.support.rfc1813 import UNSTABLE, words
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 __all__ = ["nfs", "site", "top"]
 
 
@@ -162,6 +165,7 @@ async def test_a_connection_and_an_address_get_only_their_share_of_room(site, to
         answer.set()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("call", [("readlink",), ("readdir", 0, 0, 5000), ("readdirplus", 0, 0, 10, 5000)])
 def test_other_long_replies_get_room_too(nfs, call):
     message, room_for = nfs.message(call[0], b"handle", *call[1:]), nfs.server.dispatcher.reply_bytes_untrusted
@@ -296,7 +300,7 @@ def descriptors():
     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-@pytest.mark.full
+@pytest.mark.waiting_clock(False)
 async def test_a_thousand_connections(nfs, top, descriptors):
     async with listening(nfs) as connect:
         links, answer = [await connect() for _ in range(1000)], held(nfs.server.core.before_query, 1000)
@@ -310,6 +314,7 @@ async def test_a_thousand_connections(nfs, top, descriptors):
         assert nfs.server.connections.clients() == [{"address": "127.0.0.1", "connections": 1000, "calls": 1000}]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("limit", [1024, 2048, 2800, 4096, 6144, 1 << 19])
 def test_connections_leave_descriptors_for_every_call_and_unstable_file(limit):
     bounds = ConnectionLimits().within(limit)
@@ -317,6 +322,7 @@ def test_connections_leave_descriptors_for_every_call_and_unstable_file(limit):
     assert (bounds == ConnectionLimits()) == (limit >= 6144)
 
 
+@pytest.mark.quick
 def test_the_idlest_is_found_without_a_look_at_the_others():
     looks = []
 
@@ -361,6 +367,7 @@ async def test_room_is_given_in_order_and_none_is_lost_by_giving_up():
     assert (got, whole.held) == ([1], 1)
 
 
+@pytest.mark.quick
 def test_addresses_as_an_ipv6_socket_tells_them():
     assert address_of("::ffff:192.0.2.1") == ip_address("192.0.2.1")
     assert address_of("fe80::1%eth0") == ip_address("fe80::1")

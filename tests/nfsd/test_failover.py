@@ -21,6 +21,9 @@ from tests.support.nfs_caller import ok
 from tests.support.nfs_tcp import held, listening
 from tests.support.rfc1813 import CLIENT_TIME, FILE_SYNC, UNCHECKED, UNSTABLE
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 __all__ = ["site"]
 
 STALE_CALLS = {

@@ -17,6 +17,9 @@ from tests.nfsd.in_process import nfs, site, together, top
 from tests.support.nfs_caller import ok
 from tests.support.rfc1813 import CLIENT_TIME, DATA_SYNC, FILE_SYNC, UNSTABLE
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 __all__ = ["nfs", "site", "top"]
 
 

@@ -2,6 +2,8 @@
 
 from ipaddress import ip_address
 
+import pytest
+
 from qunfs.nfsd.handles import Handles, load_key
 from qunfs.nfsd.locks.monitor_list import MonitorList
 from qunfs.nfsd.locks.owners import Host, Quota
@@ -9,6 +11,9 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from tests.nfsd.in_process import rows_of, site
 from tests.support.nfs_caller import ok
+
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
 
 __all__ = ["site"]
 

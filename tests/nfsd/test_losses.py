@@ -10,6 +10,9 @@ from tests.nfsd.in_process import nfs, site, top
 from tests.support.nfs_caller import ok
 from tests.support.rfc1813 import FILE_SYNC
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 __all__ = ["nfs", "site", "top"]
 
 

@@ -16,6 +16,9 @@ from qunfs.nfsd.server import listen
 from tests.support.nfs_host import machine_apart
 from tests.support.nlm_client import NSM, Client
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 MOVED, OTHER = ip_address("192.0.2.1"), ip_address("192.0.2.2")
 
 
@@ -49,7 +52,6 @@ async def test_no_call_is_read_until_then(nursery):
     assert served[0] >= until
 
 
-@pytest.mark.full
 def test_the_kernel_tells_of_an_address(tmp_path):
     async def watch():
         addresses = AddressWatcher()

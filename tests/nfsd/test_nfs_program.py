@@ -10,6 +10,9 @@ from tests.support import rfc1813 as rfc
 from tests.support.metadata import ROOT_USER, house_on
 from tests.support.nfs_caller import ok, result_in
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 __all__ = ["nfs", "site", "top"]
 
 
@@ -27,6 +30,7 @@ async def test_success_and_handles_of_no_use(nfs, top, name):
         assert (await nfs.call(name, *arguments_for(handle, handle, handle)[name])).status == status
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("error", "status"), [(OperationRefused(), "ACCES"), (WrongClock(900), "JUKEBOX"), (OperationGivenUp(), "JUKEBOX")]
 )
@@ -183,6 +187,7 @@ async def test_a_directory_that_cannot_be_searched_gives_no_handles(nfs, top):
     assert (last.name, last.attr, last.handle) == (b"f", None, None)
 
 
+@pytest.mark.quick
 async def test_figures_of_the_file_system(nfs, top):
     info, room, conf = ok(await nfs.fsinfo(top)), ok(await nfs.fsstat(top)), ok(await nfs.pathconf(top))
     assert (info.rtmax, info.wtmax, info.delta, info.properties) == (512 * 1024, 512 * 1024, 1, 0x1B)

@@ -1,5 +1,7 @@
 """The rules by which directories keep receipts, and that nothing else notices them."""
 
+import pytest
+
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects import receipts
 from qunfs.objects.ids import ROOT
@@ -11,6 +13,9 @@ from tests.support.dumps import bench, dump, load, new_core, tree_of
 from tests.support.metadata import ALICE, BOB
 from tests.support.method_outcomes import Tree
 from tests.support.receipts import once
+
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
 
 __all__ = ["bench"]
 

@@ -1,8 +1,13 @@
 """The exports change while clients are connected."""
 
+import pytest
+
 from tests.nfsd.in_process import OPEN, exports_of, site
 from tests.support.nfs_caller import DENIED, ok, result_in
 from tests.support.nfs_tcp import held, listening, until
+
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
 
 __all__ = ["site"]
 

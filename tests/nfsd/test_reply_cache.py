@@ -13,6 +13,9 @@ from tests.support.delegation_harness import Actor, DelegationHarness
 from tests.support.nfs_caller import ok
 from tests.support.rfc1813 import UNCHECKED
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 __all__ = ["nfs", "site", "top"]
 
 

@@ -13,6 +13,9 @@ from tests.support.nfs_caller import GARBAGE_ARGS, SUCCESS, result_in
 from tests.support.rfc1813 import MOUNT, NFS, PROCEDURES, words
 from tests.support.tree_invariants import check_tree
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 __all__ = ["nfs", "site", "top"]
 
 LAST = 1 << 31

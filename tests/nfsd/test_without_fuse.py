@@ -4,6 +4,7 @@ import subprocess
 import sys
 from contextlib import ExitStack
 
+import pytest
 import trio
 
 from tests.support.nfs_caller import Caller, ok
@@ -11,6 +12,8 @@ from tests.support.nfs_cluster import Server
 from tests.support.nfs_tcp import PATIENCE_S, Link
 from tests.support.programs import done
 from tests.support.rfc1813 import FILE_SYNC, GUARDED
+
+pytestmark = pytest.mark.full
 
 
 async def write_and_read(port):

@@ -22,6 +22,9 @@ from tests.support import local_qu
 from tests.support.acls import ACCESS, DEFAULT, NO_ID, SHARED, encode, getfacl, pack_entries, setfacl, with_entries
 from tests.support.metadata import ALICE, BOB, CAROL, ROOT_USER, MetadataClient, house
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
 __all__ = ["house"]
 
 OK, ACCES, PERM = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_ACCES, nfsstat3.NFS3ERR_PERM
@@ -224,6 +227,7 @@ async def test_locks_follow_the_acl(house: MetadataClient, file: int, state: str
         assert await revoke(house, who, file, 0) is status
 
 
+@pytest.mark.full
 async def test_only_the_owner_evicts_revocations(house: MetadataClient, file: int) -> None:
     await setfacl(house.service, file, SHARED)
     for who, when_full in ((BOB, ACCES), (ALICE, OK)):

@@ -64,6 +64,7 @@ def test_there_are_arguments_for_every_method() -> None:
     assert set(ARGUMENTS) == {one.name for one in REGISTRY._methods.values() if not one.raw} - {VOID, GROUP, CHAIN}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("method", sorted(ARGUMENTS))
 def test_fields_of_other_types_are_refused(tree: Tree, method: str) -> None:
     for _ in range(SAME_TYPE_ROUNDS):
@@ -136,6 +137,7 @@ def test_following_asks_for_an_id() -> None:
         assert follow(msgpack.packb((0, (child, 1), ()))) is None
 
 
+@pytest.mark.full
 def test_the_cases_are_of_all_kinds() -> None:
     ended = defaultdict(set)
     for line in outcomes.outcomes(1, 40_000):

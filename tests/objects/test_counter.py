@@ -6,6 +6,9 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.model.operation import Call, Credentials
 from tests.support.local_qu import START_NS, LocalQu
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
 NOBODY = Credentials(65534, 65534)
 
 

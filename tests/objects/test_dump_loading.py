@@ -12,6 +12,9 @@ from tests.objects.updates import OWNER, update
 from tests.support.local_qu import START_NS, LocalQu
 from tests.support.metadata import MetadataClient, house_on
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
 PERM, INVAL, EXIST, STALE = (
     *(nfsstat3.NFS3ERR_PERM, nfsstat3.NFS3ERR_INVAL),
     *(nfsstat3.NFS3ERR_EXIST, nfsstat3.NFS3ERR_STALE),

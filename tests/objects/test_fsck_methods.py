@@ -18,6 +18,9 @@ from tests.support.local_qu import START_NS, LocalQu
 from tests.support.metadata import MetadataClient, house_on
 from tests.support.tree_invariants import check_tree
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
 RETRY, PERM, INVAL = nfsstat3.RETRY, nfsstat3.NFS3ERR_PERM, nfsstat3.NFS3ERR_INVAL
 METHODS = sorted({name for name, _ in REGISTRY._methods if name.startswith("fsck.")})
 
@@ -126,6 +129,7 @@ async def test_a_moved_parent_moves_the_topology(house: MetadataClient) -> None:
     check_tree(house.core.state)
 
 
+@pytest.mark.full
 async def test_an_index_that_is_wrong_in_many_places_is_mended_bit_by_bit(house: MetadataClient) -> None:
     directory = await house.make_dir(ROOT, b"d")
     state, count = house.core.state, MENDS_MAX + 10

@@ -17,6 +17,9 @@ from qunfs.protocol.replica.execution import run_query, run_update
 from tests.support.local_qu import START_NS, LocalQu, State
 from tests.support.tree_invariants import check_tree
 
+pytestmark = pytest.mark.full
+
+
 OWNER, OTHER = Credentials(1000, 1000), Credentials(2000, 2000)
 RNG = random.Random(7)
 DIR, SUB, NEW_DIR = (new_id(r, 6, True, RNG.getrandbits) for r in range(3))

@@ -21,7 +21,7 @@ from qunfs.protocol.store.interface import MemoryRows, Overlay
 from tests.support import shelf
 from tests.support.programs import PATIENCE_S
 
-pytestmark = [pytest.mark.sigalrm, pytest.mark.pure]
+pytestmark = [pytest.mark.full, pytest.mark.sigalrm, pytest.mark.pure]
 
 VERSION = shelf.shelf._version
 X = id_of("shelf", "x")
@@ -170,6 +170,7 @@ def test_two_names_with_one_id_do_not_share_a_state(monkeypatch):
     assert "same id" in stored.trial(shelf.contents, name="y").error
 
 
+@pytest.mark.quick
 def test_ids_and_method_names_are_not_the_file_systems():
     ids = [id_of("shelf", str(number)) for number in range(1000)]
     assert all(is_own(obj) and not is_valid(obj) and not is_lease_object(obj) for obj in ids)
@@ -186,6 +187,7 @@ def test_a_method_cannot_hide_damage_from_its_replica():
         Stored(Damaged()).trial(shelf.careless)
 
 
+@pytest.mark.quick
 def test_what_cannot_be_served_is_refused_where_it_is_declared():
     async def later(state): ...
 

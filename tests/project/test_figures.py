@@ -17,6 +17,9 @@ from qunfs.host import mounts
 from tests.support.bench_results import record
 from tests.support.programs import needs_fuse
 
+pytestmark = pytest.mark.full
+
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -37,13 +40,13 @@ def test_the_pages_agree_with_the_results():
     assert ended.returncode == 0, ended.stderr
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("page", ["README.md", "docs/reference/performance.md"])
 def test_no_figure_is_written_by_hand(page):
     prose = re.sub(r"<!-- figures: .*?<!-- end -->", "", (ROOT / page).read_text(), flags=re.DOTALL)
     assert re.findall(r"\d ?(?:%|/s|(?:[mµ]?s|[KMG]i?B|bytes|times|x)\b)", prose) == []
 
 
-@pytest.mark.full
 def test_the_worst_attack_counts_and_figures_without_results_go(tmp_path):
     def beside(variant, attackers, share):
         same = {"variant": variant, "attackers": attackers, "goodput_share": share, "ops_per_s": 100 * share}
@@ -74,7 +77,6 @@ def test_an_attack_counts_by_its_median_and_the_worst_round_is_named(tmp_path):
     assert "The worst single round left 0.25, with `newer-barriers`." in page
 
 
-@pytest.mark.full
 def test_figures_are_written_without_further_rivals_and_a_changed_one_is_noticed(tmp_path):
     def one(variant, seconds, **more):
         size = {"durability": "sync", "repeat": 5, "entries": 10, "files": 1, "transactions": 10}

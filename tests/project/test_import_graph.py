@@ -9,6 +9,9 @@ import pytest
 from qunfs.compat.old_names import MOVED
 from qunfs.native import ROOT
 
+pytestmark = pytest.mark.full
+
+
 PACKAGES = ("qunfs",)
 
 
@@ -23,7 +26,6 @@ def test_the_project_imports_none_of_the_thin_packages():
     assert graph.modules & {"trio", "server", "bench", "fuse_client"} == {"trio"}
 
 
-@pytest.mark.full
 def test_the_project_imports_no_module_by_its_old_name():
     gone = {name for name in MOVED if not (ROOT / name.replace(".", "/")).is_dir()}
     for path in [path for package in PACKAGES for path in (ROOT / package).rglob("*.py")]:

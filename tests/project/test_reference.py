@@ -12,6 +12,9 @@ import pytest
 from qunfs.cli.command_tree import outline
 from qunfs.cli.deploy import IMAGE
 
+pytestmark = pytest.mark.full
+
+
 ROOT = Path(__file__).parents[2]
 REFERENCE = ROOT / "docs/reference"
 
@@ -66,7 +69,6 @@ def is_said(message):
     return any(all(part in strings(source) for part in message.split("…")) for source in likely)
 
 
-@pytest.mark.full
 def test_the_program_has_each_message_of_the_troubleshooting_page():
     first_cells = re.findall(r"^\| (.*?) \|", (REFERENCE / "troubleshooting.md").read_text(), re.MULTILINE)
     messages = re.findall(r"`(.+?)`", " ".join(first_cells))

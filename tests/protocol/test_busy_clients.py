@@ -83,6 +83,7 @@ def test_who_has_had_its_share_of_unused_ids_does_not_ask_without_a_pause() -> N
     assert world.isolated("fetch", (A,), lying=False) < 20
 
 
+@pytest.mark.full
 def test_a_replica_that_was_rebuilt_does_not_stop_a_busy_client() -> None:
     """It has no history of anything, nor has the sixth server of what it was not asked for.
 

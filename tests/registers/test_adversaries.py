@@ -28,6 +28,9 @@ from qunfs.server.disk_rows import DiskRows
 from tests.support.clusters import temporary_replicas
 from tests.support.disks import disk
 
+pytestmark = pytest.mark.full
+
+
 WALL_NS = 1_800_000_000 * 10**9
 PATIENCE_S = 60.0
 LARGE = bytes(VALUE_BYTES_MAX)

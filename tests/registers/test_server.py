@@ -161,6 +161,7 @@ def test_channels_keep_the_newest_write_of_each_register_and_no_more_than_they_m
     channels.send(102, Y, record(1, key=Y), 0.0)
 
 
+@pytest.mark.full
 @pytest.mark.pure
 def test_a_write_is_on_the_disk_before_it_is_acknowledged(tmp_path):
     made = cluster.create(tmp_path, b=0)
@@ -188,6 +189,7 @@ def test_the_table_is_scanned_for_foreign_registers_only_once():
     assert Table(rows).has_other_than(own)
 
 
+@pytest.mark.full
 def test_a_signature_is_of_one_client_and_one_message(tmp_path):
     made = cluster.create(tmp_path, b=0)
     signature, reader = ClientSignatures(made, "client-1").sign(b"m"), ClientSignatures(made)
@@ -196,6 +198,7 @@ def test_a_signature_is_of_one_client_and_one_message(tmp_path):
         assert not reader.verifies(*wrong)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("variant", [SIGNED, u_masking(1)])
 def test_damaged_messages_raise_nothing_but_malformed_message(server, variant):
     chance, client, completed = Random(1), RegisterClient(variant, 1, Keys(1)), 0

@@ -19,6 +19,7 @@ def test_the_theorems_hold(variant):
     assert bool(seen["bounds waited for"]) == ("self-timed" in variant)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("control", CONTROLS)
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_a_control_reads_a_wrong_value(variant, control):

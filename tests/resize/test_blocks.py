@@ -45,6 +45,9 @@ from tests.support.intruder import (
 from tests.support.resizing import resized_by_command
 from tests.support.snapshot_cluster import LARGE, destroy, remove_all, running
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 LIAR = 5
 PATIENT_S = 30.0
 """A pass with this patience hears every server that answers."""
@@ -452,7 +455,6 @@ async def test_false_snapshots_that_overfill_the_new_catalogs_stop_the_pass_with
 # ---- real servers
 
 
-@pytest.mark.full
 def test_what_happens_up_to_the_seal_is_there_afterwards():
     """A snapshot is taken between two passes, and the blocks of a file are put just before the seal."""
     data, late = os.urandom(len(LARGE)), []
@@ -503,7 +505,6 @@ def test_what_happens_up_to_the_seal_is_there_afterwards():
             processes.stop(new, range(new.n))
 
 
-@pytest.mark.full
 def test_pins_that_no_pass_has_heard_of_are_there_when_the_command_ends(monkeypatch):
     """A liar hides them, and the one correct server that has them is slower than the pause."""
     believed, check = BlockMover._believed, ResizeRun._check_snapshots
@@ -524,7 +525,6 @@ def test_pins_that_no_pass_has_heard_of_are_there_when_the_command_ends(monkeypa
         assert site.then(taken) == before
 
 
-@pytest.mark.full
 def test_a_resize_does_not_end_before_its_snapshots_are_checked(monkeypatch):
     async def fail(_survey):
         raise LocalError("too few block servers answer")

@@ -45,7 +45,7 @@ def status(directory):
     return json.loads(done("status", directory, "--json"))
 
 
-@pytest.mark.quick
+@pytest.mark.full
 def test_the_file_of_a_resize_reads_back_and_is_the_same_for_both_sets(tmp_path):
     before = cluster.create(tmp_path / "c", b=0, contents="replicated")
     during = resizing.begin(before.directory, threshold(1))
@@ -61,7 +61,7 @@ def test_the_file_of_a_resize_reads_back_and_is_the_same_for_both_sets(tmp_path)
     assert parse(tmp_path / "c/cluster.toml", text_of(after).encode()) == after
 
 
-@pytest.mark.quick
+@pytest.mark.full
 def test_the_first_release_may_have_notes_with_the_names_of_a_resize(tmp_path):
     made = cluster.create(tmp_path / "c", b=0)
     text = text_of(made).replace(f"protocol = {made.protocol}\n", 'server_set = 5\nresize = "in May"\n')
@@ -84,7 +84,7 @@ def test_what_cannot_be_done_changes_nothing(tmp_path, words, why):
     assert cluster.load(made.directory) == made
 
 
-@pytest.mark.quick
+@pytest.mark.full
 def test_a_cluster_with_the_older_protocol_is_sent_to_finish_its_upgrade(tmp_path):
     made = cluster.create(tmp_path / "c", b=0)
     (made.directory / "cluster.toml").write_text(text_of(made).replace(f"protocol = {made.protocol}\n", ""))

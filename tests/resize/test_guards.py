@@ -49,6 +49,9 @@ from tests.support.clusters import ASYNC
 from tests.support.harness import Harness
 from tests.support.programs import PATIENCE_S, eventually, until
 
+pytestmark = pytest.mark.full
+
+
 OBJECT = 1 << 40
 READING = Call(resize_methods.READ, ((OBJECT, ""),), pack((b"", 0)), SUPERUSER, version=RESIZING)
 _PAGES = pack([(OBJECT, b"", None, [(b"key", 0, b"value")])])
@@ -253,6 +256,7 @@ def test_replicas_tell_news_only_to_the_keys_and_to_root(sets):
         harness.step(0, Origin(False, 1, 2), question)
 
 
+@pytest.mark.quick
 def test_no_chain_can_hold_a_raw_update():
     assert REGISTRY.find(resize_methods.PUT, RESIZING).alone
 
@@ -304,7 +308,6 @@ def test_a_client_that_listens_at_the_new_addresses_draws_nobody_there(tmp_path)
         eventually(lookout.is_open)
 
 
-@pytest.mark.full
 async def test_a_client_that_has_lost_its_servers_does_not_follow_one_liar(tmp_path):
     old, new = begun(tmp_path / "c", b=1)
     with greeters(new, liars=[3]) as admitted:
@@ -346,7 +349,6 @@ def expect(one, name, cause=""):
     eventually(lambda: greets(one, keys), lambda seen: seen == (not cause, not cause, cause))
 
 
-@pytest.mark.full
 def test_a_client_with_all_rights_can_do_nothing_that_the_keys_can(running):
     old, new = running
     ((name, block),) = blocks_of(0, 1).items()
@@ -382,7 +384,6 @@ def test_a_client_with_all_rights_can_do_nothing_that_the_keys_can(running):
     trio.run(try_everything, new)
 
 
-@pytest.mark.full
 def test_keys_that_a_client_has_made_for_itself_seal_nothing(tmp_path):
     made = cluster.create(tmp_path / "c", b=0, clients=1, contents="replicated")
     shutil.copytree(made.directory, tmp_path / "own", ignore=shutil.ignore_patterns("servers"))
@@ -398,7 +399,6 @@ def test_keys_that_a_client_has_made_for_itself_seal_nothing(tmp_path):
         processes.stop(old, [0])
 
 
-@pytest.mark.full
 def test_the_seal_ends_the_connections_that_clients_have(running):
     old, _ = running
 
@@ -414,7 +414,6 @@ def test_the_seal_ends_the_connections_that_clients_have(running):
     expect(old, "copy", "sealed")
 
 
-@pytest.mark.full
 def test_a_sealed_server_stays_so_even_without_its_data_until_a_cancel(running):
     old, _ = running
     expect(old, "seal")
@@ -429,7 +428,6 @@ def test_a_sealed_server_stays_so_even_without_its_data_until_a_cancel(running):
     expect(back, "client-1")
 
 
-@pytest.mark.full
 def test_a_resize_that_was_killed_with_open_servers_can_only_be_finished(running, monkeypatch):
     old, new = running
 

@@ -175,6 +175,7 @@ def test_a_copy_of_several_pages_is_of_one_version(scene: ScriptedResize) -> Non
     assert _rows(scene.new, A) == _rows(scene.old, A)
 
 
+@pytest.mark.full
 def test_the_mover_notices_that_the_new_servers_have_lost_their_data(scene: ScriptedResize) -> None:
     scene.user.do(writing([A], b"one"))
     scene.one_pass()

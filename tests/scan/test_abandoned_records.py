@@ -17,6 +17,9 @@ from qunfs.scan.histories import histories_of, is_at_rest
 from qunfs.scan.lagging import settle
 from tests.support.scan_harness import GUEST, KEEPER, ScanHarness
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
 FILE, DIRECTORY, LEASE, LAST = 1 << 61, 1 << 62, 0x80 << 56, (1 << 64) - 1
 EVERYBODY = range(6)
 
@@ -26,6 +29,7 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(object_lists, "_PAGE", 4)
 
 
+@pytest.mark.full
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("down", [set(), {4}])
 async def test_long_lists_of_what_no_other_replica_has_end_nothing(down: set[int], autojump_clock) -> None:
@@ -43,6 +47,7 @@ async def test_long_lists_of_what_no_other_replica_has_end_nothing(down: set[int
         assert (roots, list(litter)) == (files, [GUEST])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("obj", [1000, FILE, DIRECTORY, LEASE, LAST])
 @pytest.mark.parametrize("kind", ["counter", "junk"])
 async def test_rival_updates_of_an_unused_id_do_not_hold_up_a_rebuild(obj: int, kind: str, autojump_clock) -> None:
@@ -167,6 +172,7 @@ def strew(yard: ScanHarness, chance: Random, used: list[int]) -> None:
             yard.send(request, chance.sample(range(n), chance.randint(1, n)))
 
 
+@pytest.mark.full
 @pytest.mark.usefixtures("small_pages")
 @pytest.mark.parametrize("command", ["gc", "scrub", "fsck", "dump", "rebuild"])
 @pytest.mark.parametrize("seed", range(4))

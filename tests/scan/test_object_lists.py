@@ -14,6 +14,9 @@ from qunfs.scan import object_lists
 from qunfs.scan.object_lists import Census
 from tests.support.damage import VERSION, CheckedNamespace
 
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
 OLDER, NEWER = LogicalTimestamp(0, 0, 1, bytes(32)), LogicalTimestamp(2, 0, 1, bytes(32))
 QUORUMS = threshold(1)
 LIAR = 2

@@ -63,6 +63,7 @@ def checkpoints_of_six(every_ms, rows, plans):
     return [moment for store in stores for moment in store.made_at]
 
 
+@pytest.mark.full
 @with_double
 @pytest.mark.parametrize(("every_ms", "rows"), [(2, 4), (3, 4), (5, 4), (3, 25), (7, 60)])
 def test_clients_wait_for_the_checkpoints_of_all_at_once(every_ms, rows):
@@ -77,6 +78,7 @@ def test_the_roundest_number_is_found():
             assert roundest(after, until) == max(range(after + 1, until + 1), key=lambda number: number & -number)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("jump_ms", [0, -(10**9)], ids=["steady", "set back"])
 def test_a_store_that_fills_makes_a_checkpoint_before_it_has_to(tmp_path, jump_ms):
     clock, store = Clock(), open_store(tmp_path / "data", {}, "async")
@@ -117,6 +119,7 @@ def test_a_wrong_clock_at_most_doubles_the_checkpoints(step_ms):
     assert 20 <= store.checkpoints <= 40
 
 
+@pytest.mark.full
 def test_a_planned_checkpoint_needs_no_more_room_and_a_kill_after_it_loses_nothing(small_disk):
     clock, store = Clock(), open_store(small_disk / "data", {}, "async")
     planner, before, made = CheckpointScheduler(store, clock), store.checkpoints, {}

@@ -9,6 +9,9 @@ from qunfs.server.compaction import PAUSE_S, CompactionScheduler
 from qunfs.server.database_rewrite import FOLDER
 from qunfs.server.store import open_store
 
+pytestmark = pytest.mark.full
+
+
 N, SERVER, PATIENCE_S = 6, 2, 600.0
 KEYS = [b"\xff%d" % number for number in range(40)]
 

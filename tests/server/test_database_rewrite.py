@@ -21,7 +21,7 @@ from tests.server.small_store import GENESIS, commit_one, number_of, open_small
 from tests.support.disks import disk, fill, fill_inodes
 from tests.support.kill_points import killed_at
 
-pytestmark = pytest.mark.pure  # steps are replaced, which compiled code does not see
+pytestmark = [pytest.mark.full, pytest.mark.pure]  # steps are replaced, which compiled code does not see
 either_durability = pytest.mark.parametrize("durability", ["sync", "async"])
 
 
@@ -120,7 +120,6 @@ def commit_while_rewriting(directory: Path, durability: str, report=lambda _: No
     rows.close()
 
 
-@pytest.mark.full
 @either_durability
 def test_killed_at_every_step_nothing_is_lost(tmp_path, durability):
     origin, data = tmp_path / "origin", tmp_path / "data"
@@ -144,6 +143,7 @@ def test_killed_at_every_step_nothing_is_lost(tmp_path, durability):
     assert leftovers == {(), ("data.mdb", "lock.mdb"), ("lock.mdb",)}
 
 
+@pytest.mark.quick
 def test_leftovers_that_cannot_be_removed_are_not_built_on(tmp_path):
     """Their rows would pass for copies, however old they are."""
     rows, left = thinned(tmp_path / "data", "sync", 100)
@@ -157,6 +157,7 @@ def test_leftovers_that_cannot_be_removed_are_not_built_on(tmp_path):
     rows.close()
 
 
+@pytest.mark.quick
 def test_who_could_read_the_old_file_can_read_the_new_one(tmp_path):
     rows, _ = thinned(tmp_path, "sync", 100)
     modes = {"data.mdb": 0o640, "lock.mdb": 0o660}
@@ -174,6 +175,7 @@ def test_a_start_removes_leftovers(tmp_path):
     assert not (tmp_path / FOLDER).exists()
 
 
+@pytest.mark.quick
 @either_durability
 def test_the_new_file_is_on_the_disk_before_its_name_and_the_name_before_the_end(tmp_path, monkeypatch, durability):
     rows, _ = thinned(tmp_path, durability, 100)
@@ -195,6 +197,7 @@ def broken(*_):
     raise OSError(errno.EIO, os.strerror(errno.EIO))
 
 
+@pytest.mark.quick
 def test_a_rename_that_fails_leaves_the_old_file_in_use(tmp_path, monkeypatch):
     rows, left = thinned(tmp_path, "sync", 100)
     monkeypatch.setattr(Path, "replace", broken)
@@ -206,6 +209,7 @@ def test_a_rename_that_fails_leaves_the_old_file_in_use(tmp_path, monkeypatch):
     rows.close()
 
 
+@pytest.mark.quick
 def test_nothing_is_acknowledged_once_the_name_may_not_last(tmp_path, monkeypatch):
     rows, left = thinned(tmp_path, "sync", 100)
     monkeypatch.setattr(database_rewrite, "sync_directory", broken)
@@ -219,6 +223,7 @@ def test_nothing_is_acknowledged_once_the_name_may_not_last(tmp_path, monkeypatc
     rows.close()
 
 
+@pytest.mark.quick
 def test_another_database_in_the_place_of_a_moved_one_is_left_alone(tmp_path):
     rows, _ = thinned(tmp_path / "data", "sync", 100)
     (tmp_path / "data").rename(tmp_path / "aside")

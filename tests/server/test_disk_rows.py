@@ -78,6 +78,7 @@ def test_killed_at_every_step_of_a_recovery(tmp_path, durability):
         shutil.rmtree(data)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("durability", ["sync", "async"])
 def test_a_killed_process_loses_nothing_it_reported(tmp_path, durability):
     reported = 0
@@ -158,6 +159,7 @@ def test_a_database_older_than_the_log_is_refused(tmp_path):
     rows.close()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("damage", ["missing", "foreign", "cut", "header", "no database"])
 def test_a_log_that_does_not_fit(tmp_path, damage):
     data, other = tmp_path / "data", tmp_path / "other"
@@ -344,6 +346,7 @@ def test_half_a_record_on_a_full_disk(tmp_path, monkeypatch):
     rows.close()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("durability", ["sync", "async"])
 def test_a_full_disk_keeps_what_was_committed(small_disk, durability):
     data = small_disk / "data"
@@ -363,6 +366,7 @@ def test_a_full_disk_keeps_what_was_committed(small_disk, durability):
     rows.close()
 
 
+@pytest.mark.full
 def test_no_room_to_begin_with(small_disk):
     (small_disk / "ballast").write_bytes(bytes(38 << 20))
     for _ in range(2):
@@ -372,6 +376,7 @@ def test_no_room_to_begin_with(small_disk):
     KeptRows(small_disk / "data", "sync").close()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("durability", ["sync", "async"])
 def test_the_map_grows_with_the_data(tmp_path, durability):
     for _ in range(2):

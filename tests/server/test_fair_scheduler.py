@@ -154,6 +154,7 @@ def test_a_flood_of_tiny_frames_on_many_connections_leaves_a_quiet_client_prompt
     assert machine.spent[FLOODER] > 0.4, "the rest is the flooder's"
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("long_ms", [5.0, 50.0, 250.0])
 def test_expensive_frames_cost_their_sender_as_much_time_as_the_others(machine: FakeServer, long_ms: float) -> None:
     for _ in range(8):

@@ -75,6 +75,7 @@ def test_after_a_restart_older_records_behind_the_newest_count_no_more(path):
         assert read(path, 4) == (payloads, None)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("before", ["zeros", "older records"])
 def test_a_record_torn_at_any_byte_is_no_record(path, before):
     if before == "older records":

@@ -48,6 +48,7 @@ for use in (lambda: rows.apply([(b"0", b"")]), lambda: rows.get(b"0"), lambda: l
 """
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("durability", ["sync", "async"])
 def test_a_killed_process_loses_nothing_it_reported(tmp_path, durability):
     reported = 0
@@ -64,6 +65,7 @@ def test_a_killed_process_loses_nothing_it_reported(tmp_path, durability):
         rows.close()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("durability", ["sync", "async"])
 def test_a_full_disk_is_an_error_and_keeps_what_was_committed(small_disk, durability):
     with run(FILLER, small_disk / "data", durability) as filler:
@@ -81,6 +83,7 @@ def test_a_full_disk_is_an_error_and_keeps_what_was_committed(small_disk, durabi
     assert found - int(committed) * 100 in (0, 100)
 
 
+@pytest.mark.full
 def test_no_room_to_begin_with(small_disk):
     (small_disk / "ballast").write_bytes(bytes(39 << 20))
     with pytest.raises(StorageError, match="free space"):
@@ -191,6 +194,7 @@ def test_room_is_counted_in_the_pages_of_the_file(tmp_path, page_bytes):
     rows.close()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("page_bytes", [4 << 10, 32 << 10])
 def test_as_many_rows_as_are_sure_fit_on_a_full_disk_whatever_the_pages(small_disk, page_bytes):
     """The rows that change lie far apart, so that each has a page copied."""

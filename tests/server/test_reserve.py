@@ -12,6 +12,9 @@ from qunfs.server.lmdb_rows import RESERVE_BYTES
 from qunfs.server.store import open_store
 from tests.support.disks import disk, fill, fill_inodes
 
+pytestmark = pytest.mark.full
+
+
 KEY, VALUE = b"%06d", bytes(300)
 
 

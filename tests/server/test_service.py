@@ -13,7 +13,7 @@ from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.replica.state_machine import Origin, Send
 from qunfs.server.service import REPLY_BYTES_AT_ONCE, Service
 
-pytestmark = pytest.mark.pure
+pytestmark = [pytest.mark.full, pytest.mark.pure]
 ORIGIN = Origin(False, 1, 1)
 
 

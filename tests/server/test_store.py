@@ -16,6 +16,9 @@ from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.store import ReplicaStore, open_store, set_aside
 from tests.support.records import barrier_at, history_of, timestamp
 
+pytestmark = pytest.mark.full
+
+
 GENESIS = {1: {b"mode": b"0755"}}
 LT = timestamp(1)
 HISTORY = history_of(ZERO, method(LT, (7,), (ZERO_TIMESTAMP,)))
@@ -120,6 +123,7 @@ def test_a_killed_async_store_is_safe_once_a_sync_one_had_it(data, another_boot)
     store.close()
 
 
+@pytest.mark.quick
 def test_where_the_system_does_not_tell_its_boots_apart_nothing_is_trusted(data, tmp_path):
     open_store(data, GENESIS, "async", boot_id=tmp_path / "none").close(clean=False)
     with pytest.raises(StorageError, match="--accept-loss"):
@@ -166,6 +170,7 @@ def test_data_of_another_cluster_is_refused_and_let_go_of(data):
     open_store(data, GENESIS).close()
 
 
+@pytest.mark.quick
 def test_a_place_where_nothing_can_be_kept(tmp_path):
     (tmp_path / "file").write_text("")
     with pytest.raises(StorageError, match="cannot use"):
@@ -219,6 +224,7 @@ def test_data_that_was_set_aside_is_a_past(tmp_path: Path) -> None:
     assert _has_past(tmp_path / "data", b"")
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("unreadable", ["unclean", "boot_id"])
 def test_a_lack_of_descriptors_is_no_lost_data(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, unreadable: str

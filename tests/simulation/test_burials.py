@@ -8,6 +8,8 @@ from tests.simulation.plans import burials_plan, clean
 from tests.simulation.tally import PATHS
 from tests.simulation.world import Plan
 
+pytestmark = pytest.mark.full
+
 
 def test_a_few_seeds_bury_and_break_no_rule() -> None:
     total = clean([burials_plan(seed) for seed in (1, 2, 3, 5)]).total

@@ -9,8 +9,9 @@ from tests.simulation.runner import run
 from tests.simulation.tally import PATHS
 from tests.simulation.world import Plan
 
+pytestmark = pytest.mark.full
 
-@pytest.mark.full
+
 def test_delegations_keep_their_promises() -> None:
     plans = [Plan(seed, b, workload="delegations") for b, seeds in ((1, 68), (2, 8), (3, 4)) for seed in range(seeds)]
     tally = clean(plans, len(os.sched_getaffinity(0)))

@@ -16,6 +16,9 @@ from tests.simulation.oracles import Violation
 from tests.simulation.runner import options, run
 from tests.simulation.world import Plan
 
+pytestmark = pytest.mark.full
+
+
 ROOT = Path(__file__).parents[2]
 SEEDS = range(1000, 1012)
 
@@ -103,7 +106,6 @@ def test_a_few_seeds_see_a_broken_rule(mutant: str, mode: str, why: str) -> None
     assert why in ended.stdout.partition("\n")[0]
 
 
-@pytest.mark.full
 def test_one_seed_is_one_run_whatever_the_hashes() -> None:
     """The same trace in processes that hash strings and bytes differently, asked for as a complaint says."""
     plan = Plan(1003, mode="liveness", workload="files")

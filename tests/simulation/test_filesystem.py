@@ -23,6 +23,9 @@ from tests.support.linearizability import Operation, Verdict, check
 from tests.support.local_qu import START_NS, LocalQu, State
 from tests.support.reference_model import filesystem
 
+pytestmark = pytest.mark.full
+
+
 CRED = Credentials(0, 0)
 CLIENTS = 4
 OPERATIONS = 40

@@ -260,6 +260,7 @@ def _history(chance: Random) -> list[Operation]:
     return history
 
 
+@pytest.mark.full
 def test_verdicts_are_those_of_the_definition() -> None:
     chance, verdicts = Random(1), []
     for _ in range(1000):

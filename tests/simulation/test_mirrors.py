@@ -6,13 +6,14 @@ from tests.simulation.plans import clean, mirrors_plan
 from tests.simulation.runner import run
 from tests.simulation.tally import PATHS
 
+pytestmark = pytest.mark.full
+
 
 def test_a_few_seeds_break_no_rule() -> None:
     total = clean(map(mirrors_plan, range(6, 10))).total
     assert [path for path in ("moments in a hold", "repairs by the mirror") if not total[path]] == []
 
 
-@pytest.mark.full
 def test_one_seed_is_one_run() -> None:
     assert run(mirrors_plan(5)) == run(mirrors_plan(5))
 

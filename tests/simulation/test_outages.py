@@ -8,6 +8,8 @@ from tests.simulation.plans import clean, outages_plan
 from tests.simulation.runner import run
 from tests.simulation.tally import PATHS
 
+pytestmark = pytest.mark.full
+
 
 def test_a_few_seeds_break_no_rule() -> None:
     total = clean([*map(outages_plan, range(6)), outages_plan(0, t=2), outages_plan(1, t=2)]).total
@@ -18,7 +20,6 @@ def test_a_seed_repeats_itself() -> None:
     assert run(outages_plan(1)) == run(outages_plan(1))
 
 
-@pytest.mark.full
 def test_many_seeds_walk_every_path() -> None:
     plans = [
         outages_plan(seed, b, t) for b, t, seeds in ((1, None, 60), (1, 2, 30), (2, None, 6)) for seed in range(seeds)

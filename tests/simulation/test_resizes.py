@@ -7,6 +7,8 @@ from tests.simulation.runner import run
 from tests.simulation.tally import PATHS
 from tests.simulation.world import Plan
 
+pytestmark = pytest.mark.full
+
 
 def test_a_few_seeds_break_no_rule() -> None:
     total = clean(map(resizes_plan, range(4, 12))).total

@@ -66,6 +66,7 @@ def _sound(workers: Workers, plans: list[Plan]) -> Tally:
     return tally
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("mode", MODES)
 def test_a_few_seeds(workers: Workers, mode: str) -> None:
     """Of each kind, for the quick tier: too few to walk all the rare paths."""
@@ -108,6 +109,7 @@ def test_files(workers: Workers, b: int, t: int | None, safety: range, liveness:
     assert not tally.total["procedures postponed"]
 
 
+@pytest.mark.full
 def test_recursive_thresholds() -> None:
     """A group of servers may be lost as a whole, and a server in each other group."""
     crashing, lying = ((0, 1), (0, 1)), ((1, 1), (0, 1))

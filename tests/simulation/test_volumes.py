@@ -24,7 +24,6 @@ def plan_of(seed: int) -> Plan:
     return Plan(seed, *FAULTS[seed % len(FAULTS)], MODES[seed % 4 == 3], workload="volumes")
 
 
-@pytest.mark.quick
 def test_a_few_seeds_break_no_rule() -> None:
     total = clean(map(plan_of, range(3))).total
     assert [path for path in ("dir updates refused", "queries refused", "updates inside") if not total[path]] == []

@@ -13,6 +13,9 @@ from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.browsing import AllSnapshots
 from tests.support.intruder import attributes, directory, some_id
 
+pytestmark = pytest.mark.full
+
+
 HOME, FILE = some_id(1, True), some_id(2)
 
 

@@ -79,6 +79,7 @@ def test_names_of_snapshots() -> None:
             choose(found, name, before_s)
 
 
+@pytest.mark.full
 def test_the_longest_rule_that_is_due_decides(tmp_path) -> None:
     made = cluster.create(tmp_path / "c", b=0, contents="replicated")
     made, own = replace(made, snapshots=Snapshots(parse_schedule(["1h:2d", "1d:30d"]))), []
@@ -92,6 +93,7 @@ def test_the_longest_rule_that_is_due_decides(tmp_path) -> None:
     assert not schedule.is_missed(made, 0, now, 60)
 
 
+@pytest.mark.full
 def test_a_schedule_and_a_drop_are_kept_in_the_file(tmp_path) -> None:
     made = cluster.create(tmp_path / "c", b=0, contents="replicated")
     config_updates.set_schedule(made.directory, parse_schedule(["1w:1y", "1h:2d"]))

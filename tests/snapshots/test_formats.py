@@ -6,6 +6,8 @@ import tarfile
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from qunfs import cluster
 from qunfs.block_server.store import BlockStore
 from qunfs.blocks.encryption import ContentsCipher
@@ -30,6 +32,7 @@ class Stored:
         return list(map(self._store.get, names))
 
 
+@pytest.mark.full
 async def test_the_first_snapshot_is_listed_pinned_and_read(tmp_path: Path) -> None:
     with tarfile.open(Path(__file__).with_name("bd8d3e3.tar.xz")) as archive:
         for member in archive:

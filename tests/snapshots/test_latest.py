@@ -11,6 +11,8 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from tests.support.intruder import DAY_NS, INTRUDER, UPKEEP, directory
 
+pytestmark = pytest.mark.full
+
 
 async def take(stores, client=UPKEEP, moment=True, is_copy=False):
     forger, after_ns = stores.forger(client), await stores.catalog().future_ns()

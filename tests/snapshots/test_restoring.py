@@ -27,7 +27,6 @@ async def stored(user: User) -> int:
     return (await user.blocks.usage(0)).blocks
 
 
-@pytest.mark.quick
 @pytest.mark.usefixtures("patient_clients")
 def test_a_tree_comes_back_with_all_that_it_had_and_no_new_block(site: SnapshotCluster) -> None:
     before = site.planted()

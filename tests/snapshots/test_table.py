@@ -22,6 +22,9 @@ from tests.support.damage import N
 from tests.support.dumps import bench, grow, load, new_core, quiet, tree_of
 from tests.support.metadata import ALICE, ROOT_USER
 
+pytestmark = pytest.mark.full
+
+
 __all__ = ["bench"]
 
 SEAL = ContentsCipher(bytes(32))

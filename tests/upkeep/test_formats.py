@@ -46,6 +46,7 @@ def test_a_root_that_no_file_can_have(change: tuple[bytes, bytes]) -> None:
         parse_line(LINE.replace(*change))
 
 
+@pytest.mark.full
 @pytest.mark.usefixtures("patient_clients")
 def test_notices(shared: UpkeepCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     async def write() -> None:

@@ -20,6 +20,9 @@ from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep import reference_scan
 from tests.support.scan_harness import ScanHarness
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 OLD, NEW = b"\0" + b"o" * 32, b"\0" + b"n" * 32
 EVERYBODY = range(6)
 FILE = (1 << 61) + 100

@@ -31,6 +31,7 @@ def test_a_failing_job_is_tried_ever_more_rarely_but_once_a_period() -> None:
     assert record.after(300.0, 301.0, "") == JobRecord(301, 301, has_run=True, took_s=1)
 
 
+@pytest.mark.full
 def test_silence_is_a_fault_after_three_periods_unless_the_cluster_has_just_started(tmp_path: Path) -> None:
     def complaints(made, upkeep, up_s=DAY):
         return verdict(
@@ -48,6 +49,7 @@ def test_silence_is_a_fault_after_three_periods_unless_the_cluster_has_just_star
     assert "process 1 on far is still running it" in line
 
 
+@pytest.mark.full
 def test_only_periods_can_be_off(tmp_path: Path) -> None:
     cluster.create(tmp_path / "c", b=0, contents="replicated", times=parse_times("gc_every=off"))
     loaded = cluster.load(tmp_path / "c")

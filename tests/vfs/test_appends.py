@@ -15,6 +15,9 @@ from qunfs.vfs import cheap_lock, commits, replicated_backend
 from qunfs.vfs.errors import StatusError
 from tests.support.file_layers import ALICE
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 APPEND = os.O_WRONLY | os.O_APPEND
 settled = trio.testing.wait_all_tasks_blocked
 

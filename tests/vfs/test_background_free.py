@@ -21,6 +21,9 @@ from tests.support.programs import skip_without_fuse
 from tests.support.served_namespace import new_core
 from tests.support.syscalls import refused
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 MIB = 1 << 20
 BIG = b"b" * (3 * MIB)
 

@@ -20,6 +20,8 @@ from tests.support.replicated_qu import Replicas, ReplicatedQu
 from tests.support.simulated_clock import WALL_ORIGIN_NS
 from tests.vfs.directory_states import D, state, wcc
 
+pytestmark = pytest.mark.waiting_clock
+
 
 def held(client, objects):
     return [obj for obj in objects if client._context.cache.of(obj)]
@@ -30,6 +32,7 @@ def push_out(client):
         client.removed(calls.file(1000 + number))
 
 
+@pytest.mark.full
 async def test_histories_of_removed_objects_go_and_the_others_stay():
     core = ReplicatedQu(Replicas(genesis_rows(0, 0, 0o777, WALL_ORIGIN_NS)))
     service = MetadataService(core, 6, random.Random(1).getrandbits)
@@ -83,6 +86,7 @@ def test_few_removed_names_are_kept_and_all_are_known():
     assert [names.known(D, name).object for name in (b"again", b"0")] == [8, ABSENT]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("replicated", [False, True])
 @pytest.mark.parametrize("is_open", [False, True])
 async def test_no_table_has_a_removed_file(mount, replicated, is_open):

@@ -8,6 +8,8 @@ import pytest
 from qunfs.vfs.errors import StatusError
 from tests.vfs.steps import at_replicas
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
 
 async def two_written(one, **how):
     handles = [await one.open(await one.create(name)) for name in (b"f", b"g")]

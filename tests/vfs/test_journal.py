@@ -77,6 +77,7 @@ def test_records_are_appended_and_replaced(tmp_path, journal, records):
     assert os.listdir(tmp_path) == []
 
 
+@pytest.mark.full
 def test_a_record_that_was_cut_short_is_left_out(tmp_path, records):
     data, counts = unsealed(SEALED), []
     for length in range(len(OF_THIS_BOOT), len(data) + 1):
@@ -92,6 +93,7 @@ def test_a_sealed_journal_that_was_cut_short_is_damaged(tmp_path):
         read(tmp_path, SEALED[:-1])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("data", [SEALED, unsealed(SEALED)], ids=["sealed", "unsealed"])
 def test_damage_to_any_byte_is_noticed(tmp_path, data):
     for at in range(len(data)):

@@ -14,6 +14,8 @@ from qunfs.vfs.errors import StatusError
 from tests.support.file_layers import ALICE, BOB, SUPERUSER
 from tests.vfs.steps import at_replicas, written
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
 
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_file_is_an_array_of_bytes(start, seed):
@@ -53,11 +55,13 @@ async def test_a_write_shows_here_at_once_and_elsewhere_when_it_is_reported(star
     assert await start(store=one.store).get(obj) == b"0123456789"
 
 
+@pytest.mark.quick
 async def test_an_empty_write_changes_nothing(start):
     _, handle = await written(start(), b"")
     assert not handle.file.dirty
 
 
+@pytest.mark.quick
 async def test_without_a_kernel_an_append_goes_to_the_end(start):
     one = start()
     obj = await one.create()

@@ -16,6 +16,8 @@ from tests.support.file_layers import ALICE, BOB, SUPERUSER
 from tests.support.syscalls import refused
 from tests.vfs.steps import at_replicas, written
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
 
 async def give_up():
     raise OperationGivenUp

@@ -4,6 +4,8 @@ import ast
 from dataclasses import fields
 from pathlib import Path
 
+import pytest
+
 from qunfs.vfs.open_file import OpenFile
 
 SOURCE = Path(__file__).parents[2] / "qunfs"
@@ -17,6 +19,7 @@ def assignments(path):
     return [f"{path.name}:{node.lineno}" for node in stores if ast.unparse(node.value).endswith("file")]
 
 
+@pytest.mark.full
 def test_nobody_else_assigns_its_fields():
     paths = [path for part in ("vfs", "fuse_client", "nfsd") for path in (SOURCE / part).rglob("*.py")]
     assert [line for path in paths for line in assignments(path)] == []

@@ -24,6 +24,9 @@ from tests.support.programs import until
 from tests.support.served_namespace import new_core
 from tests.support.syscalls import refused
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 OLD = b"0123456789"
 
 

@@ -13,6 +13,9 @@ from qunfs.vfs import replicated_backend
 from qunfs.vfs.errors import StatusError
 from tests.support.file_layers import ALICE, SUPERUSER
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 ANEW = os.O_WRONLY | os.O_TRUNC
 
 

@@ -18,6 +18,9 @@ from qunfs.vfs.power_cuts import PowerCutSpan, true_size
 from qunfs.vfs.range_operations import FallocateMode, RangeOperations
 from tests.support.file_layers import ALICE
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 PUNCH = FallocateMode.PUNCH_HOLE | FallocateMode.KEEP_SIZE
 DATA = random.Random(0).randbytes(3 * BLOCK_BYTES)
 

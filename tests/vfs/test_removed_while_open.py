@@ -9,6 +9,9 @@ from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.objects.ids import ROOT
 from tests.support.file_layers import SUPERUSER
 
+pytestmark = pytest.mark.full
+
+
 GRACE_S = 600
 
 

@@ -16,6 +16,8 @@ from qunfs.vfs import replicated_backend
 from qunfs.vfs.errors import StatusError
 from tests.support.file_layers import ALICE, BOB, SUPERUSER
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
 
 async def test_writers_interleave_by_ranges(mount):
     one, two = mount(), mount()

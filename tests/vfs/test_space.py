@@ -11,6 +11,9 @@ from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.nfs.types import sattr3
 from tests.support.file_layers import ALICE
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 MIB = 1 << 20
 
 

@@ -19,6 +19,9 @@ from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.power_cuts import PowerCuts
 from qunfs.vfs.store_ownership import open_folder
 
+pytestmark = pytest.mark.full
+
+
 STORE = "0b1c6a52-7a0e-4d0b-9c57-3f7d2f1f8a11\n"
 
 

@@ -18,6 +18,8 @@ from tests.support.file_layers import ALICE, SUPERUSER
 from tests.support.programs import skip_without_fuse
 from tests.support.syscalls import refused
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
 
 async def writing(one):
     """A good file, and a draft of its next version."""
@@ -150,7 +152,6 @@ def test_a_disk_that_fails_costs_one_warning(tmp_path, caplog):
     assert len(caplog.records) == 1
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("options", ["", "writeback"])
 def test_a_script_that_goes_on_through_the_next_mount(options):
     skip_without_fuse()

@@ -15,6 +15,9 @@ from qunfs.vfs.open_file import Handle
 from qunfs.vfs.write_errors import take_refused
 from tests.support.file_layers import ALICE, SUPERUSER
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 APPEND = os.O_WRONLY | os.O_APPEND
 
 

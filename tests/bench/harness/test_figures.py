@@ -109,6 +109,7 @@ def test_disturbed_runs_are_made_again_and_the_best_one_counts() -> None:
     assert runs.undisturbed(lambda: left.pop(0), 9, told.append) is made[3]
 
 
+@pytest.mark.full
 def test_a_recorder_cuts_off_what_is_before_and_after() -> None:
     counted = iter(range(0, 1000, 10))
     shown: list[int] = []
@@ -156,6 +157,7 @@ def child(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     return "bench_child"
 
 
+@pytest.mark.full
 def test_clients_run_schedule_after_schedule(child: str, tmp_path: Path) -> None:
     with clients.client_processes(child, [{}, {}], tmp_path) as started:
         for _ in range(2):
@@ -167,10 +169,12 @@ def test_clients_run_schedule_after_schedule(child: str, tmp_path: Path) -> None
     assert not any(Path(f"/proc/{pid}").exists() for pid in pids)
 
 
+@pytest.mark.full
 def test_a_client_that_measures_itself(child: str, tmp_path: Path) -> None:
     assert clients.single_run(child, {"alone": True}, tmp_path, lambda _: None) == {"it": 7}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("task", "why"), [({"fail": True}, "no such thing"), ({"die": True}, "exited unexpectedly: gone")]
 )

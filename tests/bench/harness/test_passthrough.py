@@ -8,6 +8,8 @@ from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import needs_fuse
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def places(tmp_path: Path) -> tuple[Path, Path]:

@@ -32,6 +32,7 @@ def test_a_record_has_the_medians_and_keeps_the_runs() -> None:
     assert made["repeat"] == len(made["runs"]) == 3
 
 
+@pytest.mark.full
 def test_one_result_shows_at_the_top_of_a_document_too() -> None:
     alone = result_format.document("counter", [record(run())])
     assert (alone["ops_per_s"], alone["b"], alone["schema_version"]) == (10, 1, result_format.SCHEMA_VERSION)
@@ -65,6 +66,7 @@ def test_other_files_are_refused_in_one_line(tmp_path: Path) -> None:
         result_format.read(tmp_path / "absent.json")
 
 
+@pytest.mark.full
 def test_a_document_is_written_whole_or_not_at_all(tmp_path: Path) -> None:
     made = result_format.document("counter", [record(run())])
     result_format.save(made, tmp_path / "a.json")
@@ -75,6 +77,7 @@ def test_a_document_is_written_whole_or_not_at_all(tmp_path: Path) -> None:
         result_format.save(made, tmp_path / "no" / "b.json")
 
 
+@pytest.mark.full
 def test_a_directory_is_read_whole(tmp_path: Path) -> None:
     with pytest.raises(LocalError, match="no results there; make some with"):
         result_format.read_all(tmp_path)

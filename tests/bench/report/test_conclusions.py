@@ -17,6 +17,9 @@ from qunfs.protocol.model.errors import LocalError
 from tests.bench.report.comparisons import both_views, comparison, measured, table_of
 from tests.support.bench_results import record
 
+pytestmark = pytest.mark.full
+
+
 DRIFT = [1, 1, 3, 3, 2, 2, 1, 1, 4, 4]
 """The machine's speed in each round."""
 
@@ -36,6 +39,7 @@ def turns(highest=(0.25,) * 10):
     return {"disturbed": False, "series": found}
 
 
+@pytest.mark.quick
 def test_drift_and_single_outliers_leave_a_ratio_alone():
     theirs = [speed for speed in DRIFT for _ in range(2)]
     ours = [value / 2 for value in theirs]
@@ -43,6 +47,7 @@ def test_drift_and_single_outliers_leave_a_ratio_alone():
     assert ratio_of(ours, theirs) == (0.5, 0.5, 0.5, 20)
 
 
+@pytest.mark.quick
 def test_a_ratio_that_changes_during_the_run_is_not_steady():
     ratio = ratio_of([5] * 8 + [6] * 2, [10] * 10)
     assert (ratio.value, ratio.high, ratio.is_steady) == (0.5, 0.6, False)
@@ -163,6 +168,7 @@ def test_the_replay_notices_lost_bytes(tmp_path):
         replay.run(20)
 
 
+@pytest.mark.quick
 def test_an_attacks_share_is_the_median_of_its_rounds():
     def round_with(share):
         one = record("attack", variant="copies", goodput_share=share, p99_share=None, longest_wait_share=2)

@@ -23,6 +23,9 @@ from qunfs.protocol.model.errors import LocalError
 from tests.bench.report.comparisons import both_views, comparison, measured, table_of
 from tests.support.bench_results import record
 
+pytestmark = pytest.mark.full
+
+
 RELEASED = Path(__file__).with_name("released_results")
 
 
@@ -176,6 +179,7 @@ def test_a_damaged_file_is_named(tmp_path, spoil):
     assert "cut.json" in page([whole], [], damaged).partition("<details")[0]
 
 
+@pytest.mark.quick
 def test_results_of_the_last_release_make_a_table():
     (table,) = levels.tables(read_all(RELEASED))
     assert [row[0] for row in levels.rows(table)[1:]] == ["b=0", "b=1"]
@@ -220,6 +224,7 @@ def test_postmarks_transactions_are_timed_by_the_names_that_come_and_go(tmp_path
     assert transaction_latency.latencies_ns(squares[1:], 20, 30) == []
 
 
+@pytest.mark.quick
 def test_waits_are_read_off_the_buckets_as_upper_bounds():
     counts = {"query": (90, 100, 100, 100), "update": (50, 98, 100, 100)}
     within = faulty_mounts.buckets_of(
@@ -232,6 +237,7 @@ def test_waits_are_read_off_the_buckets_as_upper_bounds():
     assert (faulty_mounts.bound_us(within, 0.99), faulty_mounts.bound_us(within, 1.0)) == (10_000, 1_000_000)
 
 
+@pytest.mark.quick
 def test_a_server_that_dies_does_not_pass_for_a_disturbance():
     before = ResourceSample(
         CpuSample(0, busy_s=100, stolen_s=0, ours_s=60), [ServerSample(30, 1, {}), ServerSample(30, 1, {})]

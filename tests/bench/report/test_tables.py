@@ -7,6 +7,8 @@ from qunfs.bench.harness.result_format import document
 from qunfs.bench.report import tables
 from tests.support.bench_results import part, record
 
+pytestmark = pytest.mark.full
+
 
 def test_a_row_has_one_client_and_the_peak_and_asterisks_for_what_was_disturbed() -> None:
     counters = document(

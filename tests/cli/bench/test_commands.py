@@ -29,7 +29,7 @@ TOP = {
 QUICK = ("--seconds", "0.3", "--warm-up", "0.1", "--attempts", "1")
 
 
-@pytest.mark.quick
+@pytest.mark.full
 def test_counter_prints_one_document(place: Path) -> None:
     words = ("counter", "--faults", "1", "--clients", "1", *QUICK, "--repeat", "2", "--in", place)
     made = result(*words, module="tests.support.counted_runs", cwd=Path(__file__).parents[3])

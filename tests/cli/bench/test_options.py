@@ -5,8 +5,6 @@ from qunfs.bench.report.attack_table import rows
 from qunfs.cli.bench import attack, options
 from qunfs.cli.bench.options import Numbers
 
-pytestmark = pytest.mark.long
-
 
 @pytest.mark.parametrize(
     ("text", "wanted"), [("1", [1]), ("0-5", [0, 1, 2, 3, 4, 5]), ("0,2", [0, 2]), ("2,0-1, 1", [0, 1, 2])]

@@ -18,7 +18,7 @@ def main():
     parser = argparse.ArgumentParser(prog="python -m tests.compat.promise", description=__doc__)
     parser.add_argument("commit", help="the release; its record gets this name")
     commit = parser.parse_args().commit
-    archive = subprocess.run(["git", "archive", commit], cwd=HERE.parents[1], stdout=subprocess.PIPE, check=False)
+    archive = subprocess.run(["git", "archive", commit], cwd=HERE.parents[2], stdout=subprocess.PIPE, check=False)
     if archive.returncode:
         parser.error(f"git has no commit {commit}")
     with tempfile.TemporaryDirectory() as scratch:

@@ -124,6 +124,7 @@ def test_requested_takes_as_owner() -> None:
     assert requested(attr, wanted, as_owner=False) == sattr3(size=3, mtime=SET_TO_CLIENT_TIME)
 
 
+@pytest.mark.full
 async def test_repairs_without_holders_mend_all_but_names_whose_objects_may_exist() -> None:
     bench = bench_on(LocalQu(REGISTRY, genesis_rows(0, 0, 0o777, START_NS)))
     bench.spoil.attribute(await bench.make(ROOT, b"miscounted"), "nlink", 3)
@@ -134,6 +135,7 @@ async def test_repairs_without_holders_mend_all_but_names_whose_objects_may_exis
     assert (len(told), await bench.found()) == (2, [("dangling-entry", "/dangling")])
 
 
+@pytest.mark.full
 def test_a_reactor_counts_the_connections_of_a_peer(tmp_path: Path) -> None:
     bench = PeerFactory(create(tmp_path, b=0))
     with bench.stack:
@@ -151,6 +153,7 @@ def test_fields_whose_order_differs_between_releases_are_refused_by_position() -
             made(*range(alike + 1))
 
 
+@pytest.mark.full
 def test_the_status_of_replicas_is_still_taken_as_dicts(tmp_path) -> None:
     from qunfs import cluster
     from qunfs.cli import clocks, disks, learners, older, replica_rows, status, suspects

@@ -18,6 +18,7 @@ def test_the_driver_is_found_in_its_old_place_too() -> None:
     assert QuClient is client.QuClient
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "program",
     [
@@ -69,6 +70,7 @@ def test_a_module_that_never_was_is_missing_under_the_name_asked_for() -> None:
         import_module("server.nothing")
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", ["bench.malevolent", "bench.baselines.pbft", "qunfs.bench.dumping"])
 def test_programs_run_by_their_old_names(name: str) -> None:
     assert "usage:" in subprocess.check_output([sys.executable, "-m", name, "--help"], text=True).lower()
@@ -107,6 +109,7 @@ qunfs("down")
 """
 
 
+@pytest.mark.full
 def test_a_program_of_the_first_release_runs() -> None:
     with temporary_directory() as directory:
         said = subprocess.check_output([sys.executable, "-c", PROGRAM, directory / "c"], text=True)
@@ -131,5 +134,6 @@ runpy.run_module("qunfs.run", run_name="__main__")
 """
 
 
+@pytest.mark.full
 def test_an_entry_is_enough_to_move_a_package_a_program_or_what_has_moved_before() -> None:
     assert "usage:" in subprocess.check_output([sys.executable, "-c", MOVING, "--help"], text=True)

@@ -50,6 +50,7 @@ def new_table(of_address: int = ROOM, in_all: int = ROOM) -> tuple[LockTable, li
     return LockTable(offers.append, Quota("locks", of_address, in_all), Quota("waiters", of_address, in_all)), offers
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(5))
 def test_it_agrees_with_the_model(seed):
     chance, model, (table, offers) = random.Random(seed), Model(), new_table()

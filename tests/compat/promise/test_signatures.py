@@ -51,6 +51,7 @@ def test_every_inner_member_and_parameter_is_kept(release: str) -> None:
     assert {name: how for name, how in inner.broken(read(release, "calls")).items() if name not in allowed} == {}
 
 
+@pytest.mark.full
 @pytest.mark.pure
 def test_every_inner_exception_is_needed() -> None:
     for part, record, find in (

@@ -12,30 +12,13 @@ import pytest
 
 from qunfs import cluster
 from qunfs.vfs.power_cuts import boot_id
-from tests.support import other_clock
-from tests.support.programs import done
+from tests.support import clusters, other_clock
 
 DAY_S = 24 * 3600
 
 
-@contextlib.contextmanager
-def running(directory):
-    try:
-        done("up", directory)
-        yield
-    finally:
-        done("down", directory)
-
-
-@contextlib.contextmanager
 def mounted(directory, *options):
-    point = directory.with_suffix(".mount")
-    point.mkdir(exist_ok=True)
-    done("mount", directory, point, *options)
-    try:
-        yield point
-    finally:
-        done("umount", point)
+    return clusters.mounted(directory, directory.with_suffix(".mount"), *options)
 
 
 def move_ports(directory, kind):

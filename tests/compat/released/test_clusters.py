@@ -22,7 +22,8 @@ from qunfs.registers import variants
 from qunfs.vfs.journal import JournalFile
 from qunfs.vfs.power_cuts import PowerCuts
 from tests.compat.released.looking import behind, nfs_server, tree
-from tests.compat.released.opening import mounted, move_ports, running, soon_after, undo_restart, unpack
+from tests.compat.released.opening import mounted, move_ports, soon_after, undo_restart, unpack
+from tests.support.clusters import up
 from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, needs_fuse
 
 pytestmark = [pytest.mark.full, needs_fuse]
@@ -58,9 +59,9 @@ def old(request, tmp_path_factory):
     move_ports(old.directory, kind)
     undo_restart(old.contents / "journal")
     old.unsent = len(JournalFile(old.contents).backlog().entries)
-    with soon_after(old.place / "seen.json"), running(old.directory), mounted(old.directory) as point:
+    with soon_after(old.place / "seen.json"), up(old.directory), mounted(old.directory) as point:
         old.first, old.blocks = tree(point), (point / "work/blocks").read_bytes()
-    with running(old.directory):
+    with up(old.directory):
         with mounted(old.directory) as point:
             go_on(point / "work")
         with mounted(old.directory) as point:
@@ -210,7 +211,7 @@ def test_the_dump_loads_whole(old):
     folder = new.contents_directory("client-1")
     if old.kind == "replicated":
         done("contents", "enable", new.directory, "--key", old.contents.with_name("contents.key"))
-    with running(new.directory):
+    with up(new.directory):
         done("load", old.place / "dump", new.directory)
         if old.kind == "replicated":
             done("contents", "scrub", new.directory, "--quick", "--from", old.directory)

@@ -105,6 +105,7 @@ def test_the_fixture_has_what_there_can_be(released: Path) -> None:
     assert nameless
 
 
+@pytest.mark.full
 def test_a_replica_has_what_it_had(replicas: Path) -> None:
     for server in SERVERS:
         for _ in range(2):
@@ -113,6 +114,7 @@ def test_a_replica_has_what_it_had(replicas: Path) -> None:
             store.close(clean=False)
 
 
+@pytest.mark.full
 def test_replicas_go_on_where_they_were(replicas: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     rows = iter([DiskRows(replicas / str(server) / "data", "async") for server in SERVERS])
     monkeypatch.setattr(scripted, "MemoryRows", lambda: next(rows))
@@ -155,6 +157,7 @@ def test_what_it_had_shrinks_to_one_row_for_each_object(replicas: Path) -> None:
     rows.close()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("kind", ["closed", "killed"])
 def test_tombstones_stay(tmp_path: Path, kind: str) -> None:
     store = open_store(unpacked("7a868a8", tmp_path) / kind / "0" / "data", {}, "async")
@@ -203,6 +206,7 @@ def test_killed_while_it_opens_and_shrinks_it_opens_again(replicas: Path, tmp_pa
     assert point > 3
 
 
+@pytest.mark.full
 def test_of_another_genesis_it_is_refused_and_left_as_it_is(released: Path, tmp_path: Path) -> None:
     replica = copied(released / "closed" / "0", tmp_path)
     with pytest.raises(StorageError, match="another genesis"):

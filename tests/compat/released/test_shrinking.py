@@ -12,7 +12,7 @@ from qunfs.server.disk_rows import DiskRows
 from qunfs.server.store import open_store
 from qunfs.server.version_pruner import VersionPruner
 
-pytestmark = pytest.mark.pure
+pytestmark = [pytest.mark.full, pytest.mark.pure]
 
 
 def needed(store):

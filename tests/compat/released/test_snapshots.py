@@ -10,7 +10,8 @@ import pytest
 
 from qunfs import cluster
 from tests.compat.released.looking import tree
-from tests.compat.released.opening import mounted, move_ports, running, soon_after, unpack
+from tests.compat.released.opening import mounted, move_ports, soon_after, unpack
+from tests.support.clusters import up
 from tests.support.programs import done, needs_fuse
 
 pytestmark = [pytest.mark.full, needs_fuse]
@@ -27,7 +28,7 @@ def old(tmp_path_factory):
     move_ports(directory, "replicated")
     shutil.rmtree(directory / "servers/0")  # The resize has retired this server.
     (directory / "clients/client-1/contents/journal").unlink()  # A grace of 0 does not allow for unsent updates.
-    with soon_after(seen), running(directory):
+    with soon_after(seen), up(directory):
         done("contents", "gc", directory, "--grace", 0, "--nobody-writes")
         yield SimpleNamespace(directory=directory, **json.loads(seen.read_text()))
 

@@ -4,12 +4,16 @@ import json
 import lzma
 from pathlib import Path
 
+import pytest
+
 from qunfs.blocks import tree
 from qunfs.blocks.draft import ContentsVersion
 from qunfs.blocks.names import name_of
 from tests.compat.released.make_trees import COMMITS, FAR, LENGTH
 from tests.support.block_trees import alive, opened
 from tests.support.file_layers import Blocks
+
+pytestmark = pytest.mark.full
 
 
 async def test_stacks_over_a_tree_and_over_its_blocks():

@@ -17,6 +17,9 @@ from tests.compat.rolling import releases
 from tests.compat.rolling.releases import SAME_BYTES, THIS
 from tests.support.method_outcomes import ARGUMENTS, outcomes
 
+pytestmark = pytest.mark.full
+
+
 REMEDY = "put the change behind a new protocol, as docs/internals/testing.md says"
 RECORDED = (
     "nfs",
@@ -25,10 +28,15 @@ RECORDED = (
     "locks",
     "dump",
     "fsck",
-    "rolling/test_promise.py::test_arguments_of_all_kinds_reach_every_method",
+    *("scan", "protocol/model/test_private_ids.py"),
+    *(f"protocol/client/test_{one}.py" for one in ("recheck", "recheck_with_liars")),
+    *(f"protocol/replica/test_{one}.py" for one in ("abandoned_record_limit", "duplicate_requests")),
+    "compat/rolling/test_promise.py::test_arguments_of_all_kinds_reach_every_method",
 )
-"""The first tier of these runs while calls are recorded."""
-RECORDED_RESIZES = ("simulation/test_resize_rules.py",)
+"""The full tier of these runs while calls are recorded."""
+NOT_RECORDED = ("fsck/test_cluster.py", "locks/test_mounts.py", "locks/test_ranges.py")
+"""Files among those that are slow, or make their calls in other processes."""
+RECORDED_RESIZES = ("resize/test_objects.py",)
 """Run only in protocols that can resize. In earlier ones, their updates would wait forever."""
 DEFINES_BYTES = re.compile(r"Struct\(|struct\.pack|^_?(\w+_)?(FORMAT|MAGIC)\b|CREATE TABLE", re.MULTILINE)
 ALSO = (
@@ -95,7 +103,6 @@ def test_no_format_changes_without_a_new_protocol(previous):
     assert not lines, f"{REMEDY}; if no byte of a released protocol changes, add to {SAME_BYTES}:\n" + "\n".join(lines)
 
 
-@pytest.mark.full
 def test_a_changed_format_is_noticed_and_a_changed_comment_is_not(tmp_path):
     changed = releases.copy(tmp_path)
     changed.edit("qunfs/blocks/messages.py", '"""The result code of a request."""', '"""A request ends so."""')
@@ -115,7 +122,8 @@ def test_arguments_of_all_kinds_reach_every_method():
 def record(protocol, calls):
     """Record today's tests in a released protocol.  Those that need a later one fail, which does not matter."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST", "QUNFS_TEST"))}
-    words = ["-p", "tests.compat.rolling.recording", "-p", "no:cacheprovider", "--quick", "-q", "--tb=no"]
+    words = ["-p", "tests.compat.rolling.recording", "-p", "no:cacheprovider", "--full", "-q", "--tb=no"]
+    words += [f"--ignore=tests/{one}" for one in NOT_RECORDED]
     tests = RECORDED + (RECORDED_RESIZES if protocol >= RESIZING else ())
     ended = subprocess.run(
         [sys.executable, "-m", "pytest", *words, *(f"tests/{one}" for one in tests)],
@@ -142,7 +150,6 @@ def differences(before, now):
     return Counter(new.split()[0] for old, new in zip(before, now, strict=True) if old != new)
 
 
-@pytest.mark.full
 def test_recorded_calls_and_messages_mean_the_same_to_both_releases(previous, recorded):
     before, now = replayed(previous, recorded), replayed(THIS, recorded)
     assert not differences(before, now), REMEDY

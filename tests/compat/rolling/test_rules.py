@@ -153,6 +153,7 @@ def test_an_early_update_outlasts_the_window_of_the_clocks():
     assert user.end(ticket) == user.read() == bytes([NEXT])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("raised", range(1, 6))
 def test_an_update_runs_once_if_only_some_servers_have_the_new_file(raised):
     servers = Mixed()
@@ -176,6 +177,7 @@ def test_a_repeat_in_another_protocol_does_not_run_again(first, second):
     assert User(servers).read() == bytes([first])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("raised", range(7))
 def test_a_client_sends_the_next_protocol_only_when_a_quorum_has_greeted_with_it(raised, tmp_path, monkeypatch):
     """Its own file is ahead of the servers' here, and a call may come before the greetings."""

@@ -27,6 +27,9 @@ from tests.support.journal_samples import FIELDS
 from tests.support.programs import PATIENCE_S, skip_without_fuse
 from tests.support.syscalls import refused
 
+pytestmark = pytest.mark.full
+
+
 FLOCK = struct.Struct("hhqqi4x")
 MTIME_NOW = 1 << 8
 MANY_WAIT = """

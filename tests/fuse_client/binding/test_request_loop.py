@@ -15,7 +15,7 @@ import trio.testing
 from qunfs.fuse_client.binding import request_loop
 from qunfs.fuse_client.binding.request_loop import TICK_S, ReadLock, ReadWatchdog, RequestWait
 
-pytestmark = pytest.mark.sigalrm
+pytestmark = [pytest.mark.full, pytest.mark.sigalrm]
 
 
 @pytest.fixture
@@ -26,6 +26,7 @@ def pipe() -> Iterator[tuple[int, int]]:
         os.close(end)
 
 
+@pytest.mark.quick
 async def test_the_lock_keeps_others_out_and_lets_all_of_them_in() -> None:
     lock, inside, most, entered = ReadLock(), 0, 0, 0
 
@@ -45,6 +46,7 @@ async def test_the_lock_keeps_others_out_and_lets_all_of_them_in() -> None:
     assert (most, entered) == (1, 10)
 
 
+@pytest.mark.quick
 async def test_whoever_gives_the_lock_up_may_take_it_again() -> None:
     lock, order = ReadLock(), []
 
@@ -62,6 +64,7 @@ async def test_whoever_gives_the_lock_up_may_take_it_again() -> None:
     assert order == ["again", "other"]
 
 
+@pytest.mark.quick
 async def test_a_cancelled_wait_for_the_lock_leaves_it_usable() -> None:
     lock = ReadLock()
     async with lock:

@@ -16,6 +16,9 @@ from qunfs.nfsd.xdr import opaque, uints
 from qunfs.protocol.model.errors import LocalError
 from tests.support.nlm_client import BLOCKED, COOKIE, DENIED, GRANTED, NLM, PORTMAP, Client
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
+
 ANY, SECOND = "0.0.0.0", "127.0.21.100"  # noqa: S104 - only loopback is admitted
 
 

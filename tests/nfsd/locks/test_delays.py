@@ -11,6 +11,8 @@ from qunfs.nfsd.rpc import Peer
 from qunfs.nfsd.xdr import opaque, uints
 from tests.support.nlm_client import COOKIE, DENIED, GRANTED, NLM, NSM
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
 
 def stall(site, monkeypatch) -> trio.Event:
     """The replicas answer when this event is set."""

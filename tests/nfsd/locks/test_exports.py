@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import pytest
 import trio
 
 from qunfs.nfsd.connections import Connections
@@ -12,6 +13,9 @@ from qunfs.nfsd.server import listen
 from qunfs.nfsd.xdr import opaque, uints
 from tests.nfsd.in_process import OPEN, exports_of
 from tests.support.nlm_client import BLOCKED, COOKIE, GRANTED, NFS, NLM, PATIENCE_S, ROFS, STALE, Client
+
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
 
 EIO = 5
 

@@ -16,6 +16,8 @@ from tests.nfsd.locks.in_process import regains
 from tests.support.nlm_client import BLOCKED, COOKIE, DENIED, FAILED, GRACE, GRANTED, NLM, NOLOCKS, NSM
 from tests.support.programs import until
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
 
 def listed(site) -> list[str]:
     return [name for _, name in json.loads((site.folder / FILE_NAME).read_text())["hosts"]]
@@ -144,6 +146,7 @@ def test_format_1_is_read_and_any_name_survives(tmp_path):
     assert (again.state, again.hosts) == (2000000005, {odd, Host(ip_address("::1"), b"ann")})
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "text",
     [

@@ -20,6 +20,8 @@ from tests.support.metadata import ROOT_USER
 from tests.support.nlm_client import BLOCKED, COOKIE, DENIED, FAILED, GRANTED, NLM, NOLOCKS, NSM, PORTMAP, ROFS, STALE
 from tests.support.programs import until
 
+pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
+
 
 async def test_ranges_hold_between_machines_processes_and_exports(site):
     async with site.serving() as (ann, bob):

@@ -8,6 +8,9 @@ from tests.protocol.adversaries.alone import Case, play
 from tests.protocol.adversaries.alone_lies import Liars, chain
 from tests.protocol.adversaries.alone_world import LoneClientHarness, bound
 
+pytestmark = pytest.mark.full
+
+
 CHAIN = range(600, 640)
 
 
@@ -23,7 +26,6 @@ def test_a_chain_of_rivals_of_any_length_costs_the_same(b: int, objects: tuple[i
     assert trips <= bound(quorums, objects)
 
 
-@pytest.mark.full
 @pytest.mark.parametrize("chained", [False, True])
 @pytest.mark.parametrize(("b", "t", "seeds"), [(1, 1, 20), (1, 3, 5), (2, 2, 5), (3, 3, 2)])
 def test_lies_of_all_kinds(b: int, t: int, seeds: int, chained: bool) -> None:

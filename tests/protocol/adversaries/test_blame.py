@@ -234,6 +234,7 @@ class _Link:
         self.sent.append(payload)
 
 
+@pytest.mark.full
 def test_who_sends_what_a_client_s_request_waits_for_is_not_shunned_for_that(tmp_path: Path) -> None:
     """Four servers.  Server 0 stumbles over a request of a client's, for which it has to fetch a version first.  It
     runs it when that has come from server 1: so it takes nothing of 1 for a minute, and goes on serving the client,

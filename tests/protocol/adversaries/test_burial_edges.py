@@ -186,6 +186,7 @@ SYSTEMS = {
 }
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("buriers", ["one", "all"])
 @pytest.mark.parametrize("name", SYSTEMS)
 def test_a_dead_file_stays_dead_and_its_directory_alive_through_lost_disks_and_faults(name, buriers) -> None:

@@ -14,7 +14,7 @@ from qunfs.protocol.model.messages import BODY_HEADER, Type
 from qunfs.protocol.model.quorum import threshold
 from tests.protocol.rounds import AnyQuorum
 
-pytestmark = pytest.mark.pure
+pytestmark = [pytest.mark.full, pytest.mark.pure]
 
 STEP_S = 0.004
 """Between two phases."""

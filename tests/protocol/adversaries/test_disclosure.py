@@ -243,6 +243,7 @@ def test_every_method_is_played() -> None:
     assert set(_uses(FILE)) | {GROUP, CHAIN} == {name for name, _ in REGISTRY._methods}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("steps", [3, 5], ids=["after the commit", "after all"])
 @pytest.mark.parametrize("rights", [READER, WRITER], ids=["read-only", "read-write"])
 def test_no_reply_has_what_its_client_may_not_read(rights: Rights, steps: int) -> None:
@@ -254,6 +255,7 @@ def test_no_reply_has_what_its_client_may_not_read(rights: Rights, steps: int) -
     assert spy.found() == set()
 
 
+@pytest.mark.full
 def test_the_messages_that_others_are_refused_give_the_owner_everything() -> None:
     """They are well formed, and the secrets would be seen."""
     stage, lease = _stage(5)

@@ -54,11 +54,13 @@ CASES = {
 }
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", CASES)
 def test_the_bound_holds(name: str) -> None:
     play(CASES[name])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("system", ["b1", "b2", "b1t2", "4x6"])
 def test_some_of_all_cases(system: str) -> None:
     for seed in range(10):

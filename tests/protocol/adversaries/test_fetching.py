@@ -126,6 +126,7 @@ def test_an_update_that_one_server_alone_has_does_not_make_it_fetch_everything()
     assert world.replicas[5]._sync.bytes < 10_000
 
 
+@pytest.mark.full
 def test_a_client_does_not_have_a_server_fetch_an_object_many_times_at_once() -> None:
     """A client fills a server's disk with many copies of one object, which are all fetched at the same time.
 
@@ -197,6 +198,7 @@ def test_what_is_left_of_an_object_that_was_fetched_anew_does_not_pile_up() -> N
     assert len(rows._keys) < 4 * count
 
 
+@pytest.mark.full
 def test_a_server_that_is_short_of_room_does_not_fetch_what_it_has_no_room_for(tmp_path: Path) -> None:
     """A server whose disk is nearly full fetches what it has no room for, and then does not even answer questions.
 

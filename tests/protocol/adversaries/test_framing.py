@@ -4,8 +4,9 @@ import pytest
 
 from tests.protocol.adversaries.framing import STRATEGIES, allowed, play, plays
 
+pytestmark = pytest.mark.full
 
-@pytest.mark.full
+
 @pytest.mark.parametrize("b", [1, 2])
 @pytest.mark.parametrize("name", STRATEGIES)
 def test_few_liars_wherever_they_are(name: str, b: int) -> None:

@@ -3,6 +3,8 @@
 Each test tells what would go wrong without the rule.  No more servers are faulty than may be.
 """
 
+import pytest
+
 from qunfs.protocol.model.authenticator import column
 from qunfs.protocol.model.history import (
     Kind,
@@ -258,6 +260,7 @@ class Teased(Forgetting):
         self.post(5, server, payload)
 
 
+@pytest.mark.full
 def test_a_liar_does_not_keep_correct_servers_apart() -> None:
     """Clients hear of a life from the two that have noted it, and do not listen to the other three: for 98 % of the
     time nobody has a quorum.

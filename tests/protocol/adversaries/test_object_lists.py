@@ -5,6 +5,7 @@ Each test tells what would go wrong without the rule.  No more servers are fault
 
 from contextlib import suppress
 
+import pytest
 import trio
 
 from qunfs.protocol.client.context import Question
@@ -30,6 +31,7 @@ from tests.support.records import timestamp
 METHOD = Kind.METHOD
 
 
+@pytest.mark.full
 def test_a_file_is_there_while_its_removal_is_half_done() -> None:
     """Six servers, one may be faulty: 4 is down.  All but 5 have a file; 0, 1 and 2 have accepted its removal, whose
     client is gone, and which loses as soon as somebody reads it without one of these.  Four servers list the file,

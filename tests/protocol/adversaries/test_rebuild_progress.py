@@ -62,6 +62,7 @@ def test_a_liar_that_lists_next_to_nothing_holds_nobody_up() -> None:
     assert stage.is_whole(8)
 
 
+@pytest.mark.full
 def test_objects_that_cannot_be_settled_are_not_in_the_way_of_others() -> None:
     """A client has left so many objects half done that they are never all asked for at once."""
     stuck = [1000 + i for i in range(264)]
@@ -157,6 +158,7 @@ def test_a_server_that_lacks_one_object_tells_others_of_the_rest() -> None:
     assert stage.knows(5, B)
 
 
+@pytest.mark.full
 def test_a_client_that_may_only_read_does_not_keep_a_server_from_learning() -> None:
     """Server 5 does not learn A, however often others change it, since a client that may only read puts it under a
     barrier each time.
@@ -187,6 +189,7 @@ def test_a_client_that_may_only_read_does_not_keep_a_server_from_learning() -> N
     assert stage.knows(5, A)
 
 
+@pytest.mark.full
 def test_a_server_does_not_write_again_and_again_what_it_cannot_learn(monkeypatch: pytest.MonkeyPatch) -> None:
     """Server 5 writes the list of all objects that it cannot learn to its disk twice a second, though nothing changes.
 
@@ -455,6 +458,7 @@ def test_nobody_is_waited_for_where_a_liar_lists_next_to_nothing_and_others_suff
     assert now < 2.0
 
 
+@pytest.mark.full
 def test_what_is_no_part_of_the_namespace_is_settled_too_for_who_learns() -> None:
     """A client has left a counter half done, which any client can make under an id that no file can have, and was
     removed.  A server that learns needs somebody to use it.  "qunfs rebuild" does so with everything but such objects,

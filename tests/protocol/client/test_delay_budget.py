@@ -37,12 +37,14 @@ def run(delays):
     return now, without
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("pause", [0.02, 0.09])
 def test_a_pause_now_and_then_leaves_the_quorum_as_it_is(pause):
     _, without = run(([0.0] * 2000 + [pause]) * 5)
     assert without == 0
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("delay", [0.012, 0.045, 0.09])
 def test_a_server_that_is_always_late_costs_a_small_share(delay):
     seconds, _ = run([delay] * 10_000)

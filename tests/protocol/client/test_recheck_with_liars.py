@@ -19,6 +19,9 @@ from qunfs.protocol.replica.state_machine import Origin
 from tests.support.delegation_calls import DIR, FILE, SERVERS, chmod, create, file, mkdir, remove, stat, take
 from tests.support.delegation_harness import Actor, DelegationHarness
 
+pytestmark = pytest.mark.full
+
+
 FILES = [file(1000 + number) for number in (7, 0, 11, 3, 1, 9, 2, 10, 4, 8, 6, 5)]
 """These fill more than one item of a query, and are not in order."""
 READER = 3

@@ -76,6 +76,7 @@ def test_keys_must_cover_the_cluster() -> None:
         Authenticator(0, {0: b"k" * 32, 2: b"k" * 32})
 
 
+@pytest.mark.full
 @given(
     st.integers(0, N - 1), st.integers(1, (1 << N + 2) - 1), st.booleans(), st.sets(st.integers(0, N + 1)), st.data()
 )

@@ -374,6 +374,7 @@ def _outcome(make: Callable[[QuorumSystem, Request], Setup], request: Request) -
     return fields, made.conditioned
 
 
+@pytest.mark.full
 @given(_requests())
 @example(_request(Kind.METHOD, ObjectHistorySet(O, ()), _view(*[history_of(ZERO, JOINT)] * 5, obj=P)))
 def test_unanimous_views_make_the_candidate_that_classification_makes(request: Request) -> None:

@@ -14,6 +14,9 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.quorum import threshold
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 
+pytestmark = pytest.mark.full
+
+
 USER = Credentials(0, 0)
 OK, NOSPC = nfsstat3.NFS3_OK, nfsstat3.NFS3ERR_NOSPC
 

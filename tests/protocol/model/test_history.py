@@ -27,6 +27,8 @@ from qunfs.protocol.model.history import (
 from tests.protocol.strategies import OBJ, candidates, histories, timestamps
 from tests.support.records import barrier_at, history_of, method_at, timestamp
 
+pytestmark = pytest.mark.full
+
 
 @given(timestamps(), timestamps(True))
 def test_packed_timestamps_sort_as_timestamps(one: LogicalTimestamp, other: LogicalTimestamp) -> None:
@@ -75,6 +77,7 @@ def test_the_head_is_the_newest_record_that_is_no_barrier(history: ReplicaHistor
     assert history.head == max((r for r in history.records if r.kind is not Kind.BARRIER), key=lambda r: r.lt)
 
 
+@pytest.mark.quick
 def test_no_history_is_made_of_barriers_only() -> None:
     with pytest.raises(AssertionError, match="never a barrier"):
         history_of(barrier_at(1, OBJ))
@@ -94,6 +97,7 @@ def test_a_changed_byte_makes_another_history_or_none(history: ReplicaHistory, d
     assert ReplicaHistory(parsed.records).wire == changed, "canonical: its records say all there is in the bytes"
 
 
+@pytest.mark.quick
 @given(st.binary(max_size=300))
 def test_only_malformed_message_escapes(data: bytes) -> None:
     for parse in (lambda: parse_history_untrusted(data, OBJ), lambda: parse_candidate_untrusted(data)):
@@ -105,6 +109,7 @@ METHOD_1 = method_at(1, OBJ)
 BARRIER_2 = barrier(timestamp(2, is_barrier=True), (OBJ,), (timestamp(1),))
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("records", "why"),
     [
@@ -125,6 +130,7 @@ def test_histories_that_no_replica_has(records: tuple[object, ...], why: str) ->
         parse_history_untrusted(wire, OBJ)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("cut", [0, 1, 2, 20, -1])
 def test_truncated_and_extended_histories(cut: int) -> None:
     wire = history_of(ZERO, METHOD_1).wire
@@ -134,6 +140,7 @@ def test_truncated_and_extended_histories(cut: int) -> None:
         parse_history_untrusted(wire + b"\0", OBJ)
 
 
+@pytest.mark.quick
 def test_what_follows_from_the_kind() -> None:
     """METHOD: src = lt, bot = cur = lt_co.  BARRIER: cur = lt.  A COPY of a repairable record inherits src and bot."""
     assert (METHOD_1.src, METHOD_1.bot, METHOD_1.cur) == (METHOD_1.lt, METHOD_1.lt_co, METHOD_1.lt_co)
@@ -145,6 +152,7 @@ def test_what_follows_from_the_kind() -> None:
     assert starts != goes_on
 
 
+@pytest.mark.quick
 def test_equal_histories_are_one_group() -> None:
     """A history set digests and sends a history once, with the servers that share it, lowest first."""
     one, other = history_of(ZERO, METHOD_1), ZERO_HISTORY

@@ -14,6 +14,7 @@ VALUES = st.recursive(
 )
 
 
+@pytest.mark.full
 @given(VALUES, st.sampled_from([object(), 1 << 64, [b"half", object()], {1: (b"half", 1 << 70)}]))
 def test_the_same_bytes_even_after_a_failure(value: object, impossible: object) -> None:
     with pytest.raises((TypeError, OverflowError)):

@@ -98,6 +98,7 @@ REPLIES: list[tuple[Reply, tuple[tuple[int, ...], ...]]] = [
 ]
 
 
+@pytest.mark.full
 @given(
     st.builds(
         UpdateReply,
@@ -206,6 +207,7 @@ def test_noise(data: bytes) -> None:
     _nothing_worse(data)
 
 
+@pytest.mark.full
 @given(st.sampled_from(list(Type)), VALUES, st.booleans(), st.binary(max_size=40))
 def test_any_msgpack_in_any_message(kind: Type, value: object, framed: bool, rest: bytes) -> None:
     body: bytes = msgpack.packb(value)
@@ -224,6 +226,7 @@ def test_changed_bytes(payload: bytes, data: st.DataObject) -> None:
     _nothing_worse(bytes(changed[:cut]))
 
 
+@pytest.mark.full
 @given(st.lists(VALUES, min_size=6, max_size=6), st.data())
 def test_operations_of_odd_headers(odd: list[object], data: st.DataObject) -> None:
     """Types, method, version, uid, gid and groups of any type and size: refused, or read as they are."""

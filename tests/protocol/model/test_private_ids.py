@@ -75,6 +75,7 @@ def test_changes_of_it_are_folded(stage: DelegationHarness) -> None:
     assert len(holder.client.backlog.entries) == 1
 
 
+@pytest.mark.full
 async def test_procedures_choose_private_ids() -> None:
     core = ReplicatedQu(Replicas(genesis_rows(0, 0, 0o777, WALL_ORIGIN_NS)))
     service = MetadataService(core, SERVERS, Random(1).getrandbits)

@@ -94,6 +94,7 @@ def test_constraint_2_operations_at_a_quorum_may_complete(quorums: QuorumSystem)
         assert quorums.contains_quorum(everyone & ~faulty)
 
 
+@pytest.mark.full
 def test_constraint_3_an_established_candidate_is_repairable_in_every_quorum(quorums: QuorumSystem) -> None:
     """(3): two quorums share a repairable set of benign servers."""
     smallest = _minimal(quorums.n, quorums.contains_quorum)
@@ -103,6 +104,7 @@ def test_constraint_3_an_established_candidate_is_repairable_in_every_quorum(quo
             assert quorums.contains_repairable(shared & ~malevolent)
 
 
+@pytest.mark.full
 def test_constraint_4_an_established_candidate_excludes_other_potential_ones(quorums: QuorumSystem) -> None:
     """(4): a quorum and a repairable set of another share a benign server."""
     repairables = _minimal(quorums.n, quorums.contains_repairable)
@@ -119,6 +121,7 @@ def test_what_is_malevolent_is_faulty_and_too_few_for_anything(quorums: QuorumSy
         assert quorums.contains_repairable(quorum)
 
 
+@pytest.mark.full
 def test_predicates_are_monotone(quorums: QuorumSystem) -> None:
     """What holds of a set holds of every larger one."""
     for holds in (
@@ -133,6 +136,7 @@ def test_predicates_are_monotone(quorums: QuorumSystem) -> None:
         assert all(told[m | 1 << s] for m in range(1 << quorums.n) if told[m] for s in range(quorums.n))
 
 
+@pytest.mark.full
 def test_sizes_are_those_of_the_smallest_sets(quorums: QuorumSystem) -> None:
     def least(holds: Callable[[int], bool]) -> int:
         return min(mask.bit_count() for mask in range(1 << quorums.n) if holds(mask))
@@ -143,6 +147,7 @@ def test_sizes_are_those_of_the_smallest_sets(quorums: QuorumSystem) -> None:
     assert quorums.t + 1 == least(quorums.exceeds_faulty)
 
 
+@pytest.mark.full
 def test_views_are_the_quorums_with_none_to_spare(quorums: QuorumSystem) -> None:
     smallest = _minimal(quorums.n, quorums.contains_quorum)
     assert [mask for mask in range(1 << quorums.n) if quorums.is_view(mask)] == smallest
@@ -189,6 +194,7 @@ def _sampled(system: QuorumSystem, chance: Random) -> None:
     assert repairable.bit_count() >= system.r
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("system", LARGER.values(), ids=LARGER.keys())
 def test_larger_systems_satisfy_the_constraints(system: QuorumSystem) -> None:
     chance = Random(1)
@@ -233,6 +239,7 @@ def systems(draw: st.DrawFn, servers_max: int = 64, levels: int = 3) -> Made:
     return Made(b, t, n, tuple(groups))
 
 
+@pytest.mark.full
 @given(systems(), st.integers(0, 2**32))
 @settings(deadline=None)
 def test_any_threshold_of_sound_systems_is_sound(made: Made, seed: int) -> None:
@@ -404,6 +411,7 @@ def test_a_client_asks_a_view_first_and_every_server_has_its_share() -> None:
             assert {asked.count(server) for server in range(system.n)} == {system.q}, name
 
 
+@pytest.mark.full
 def test_whom_to_ask_besides_those_asked(quorums: QuorumSystem) -> None:
     """Whatever set is held: enough for a quorum if those given suffice, and no more than it takes and is asked for."""
     chance = Random(2)
@@ -419,6 +427,7 @@ def test_whom_to_ask_besides_those_asked(quorums: QuorumSystem) -> None:
             assert not any(quorums.contains_quorum(held | mask_of(chosen) & ~(1 << s)) for s in chosen)
 
 
+@pytest.mark.full
 def test_what_a_set_lacks_of_a_quorum(quorums: QuorumSystem) -> None:
     """By enumeration: as few servers as any that make a quorum of the set, and those that such may have."""
     smallest = _minimal(quorums.n, quorums.contains_quorum)

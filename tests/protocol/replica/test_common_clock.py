@@ -52,6 +52,7 @@ class Clocks:
 SYSTEMS = [threshold(1), threshold(3), recursive_threshold([(1, 1), (1, 1)])]
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("quorums", SYSTEMS, ids=repr)
 @pytest.mark.parametrize("seed", range(3))
 def test_correct_clocks_agree_and_stay_among_themselves(quorums: QuorumSystem, seed: int) -> None:

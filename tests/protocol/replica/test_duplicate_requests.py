@@ -266,6 +266,7 @@ def test_nothing_is_queued_with_a_clock_that_was_set_back(ago_s):
     _require_arrival(stage, holder)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("by_successor", [False, True])
 @pytest.mark.parametrize("then", ["refusal", "last attempt", "kill", "outage and kill"])
 def test_what_was_queued_before_that_runs_when_the_clock_is_set(by_successor, then):

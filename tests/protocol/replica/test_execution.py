@@ -109,6 +109,7 @@ def test_clients_and_sessions_are_told_apart() -> None:
     assert objects.ledger(A) == [b"x", b"y", b"z"]
 
 
+@pytest.mark.full
 def test_a_client_that_fills_the_cache_evicts_its_own_oldest_sessions_only() -> None:
     objects = Objects()
     objects.run(_append(b"theirs", 1), client=CLIENT + 1)

@@ -53,6 +53,7 @@ def replicas(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest
             store._rows.close()
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("kind", ["header", "parent", "record"])
 def test_clients_work_on_with_the_damaged_object_too(replicas: Scripted, kind: str) -> None:
     damage(replicas, kind)

@@ -10,7 +10,7 @@ from qunfs.protocol.model.errors import StorageError
 from qunfs.protocol.replica.state_machine import Origin, Send
 from qunfs.server.service import Service
 
-pytestmark = pytest.mark.pure
+pytestmark = [pytest.mark.full, pytest.mark.pure]
 
 
 @pytest.fixture

@@ -9,6 +9,8 @@ from hypothesis.stateful import (
 from qunfs.protocol.store import version_pruning
 from tests.protocol.store.machine import StoreMachine
 
+pytestmark = pytest.mark.full
+
 
 @pytest.mark.pure
 @pytest.mark.parametrize(

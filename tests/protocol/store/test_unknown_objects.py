@@ -26,6 +26,7 @@ def ask(store: VersionStore, obj: int) -> None:
         store.open(obj, LT)
 
 
+@pytest.mark.full
 def test_asking_for_unknown_objects_fills_no_memory(store: VersionStore) -> None:
     before = len(store._known), len(store._eviction_queue), store._cached
     for obj in range(FIRST, FIRST + 10_000):

@@ -161,6 +161,7 @@ STATES = {
 }
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("medium", ["memory", "async"], indirect=True)
 @pytest.mark.parametrize("state", STATES)
 def test_a_tombstone_is_all_that_is_left(medium, state) -> None:

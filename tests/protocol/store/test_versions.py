@@ -300,6 +300,7 @@ def test_rows_of_another_cluster_or_release_are_refused(rows):
         VersionStore(rows, GENESIS)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("damage", ["header", "history", "parent", "version", "short"])
 def test_damaged_rows_are_not_believed(rows, damage):
     store = VersionStore(rows, GENESIS)
@@ -537,6 +538,7 @@ def test_calls_are_made_again_with_the_limit_of_their_time(medium):
     assert len(store.kept(OBJECT)) == 5
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     "record",
     [

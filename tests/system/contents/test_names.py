@@ -19,6 +19,7 @@ def tops():
         yield here, there
 
 
+@pytest.mark.quick
 def test_an_open_finds_the_file_that_an_editor_has_saved(tops):
     here, there = tops
     (here / "f").write_text("one")

@@ -17,6 +17,7 @@ def drawn(seed: int, b: int, t: int) -> Schedule:
     return schedule(seed, 3 * t + 2 * b + 1, b, t, clients=2, operations=1000, moves=30)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("b", "t"), [(1, 1), (2, 2), (1, 2)])
 def test_no_more_servers_are_faulty_or_lie_than_the_cluster_tolerates(b: int, t: int) -> None:
     seen: Counter[What | str] = Counter()

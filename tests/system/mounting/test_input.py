@@ -51,6 +51,7 @@ def loaded(directory: Path, saved: bytes) -> Cluster:
     return cluster.load(directory)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("way", SAVED)
 def test_it_is_the_same_cluster_however_it_was_saved(made: Cluster, tmp_path: Path, way: str, warned: list) -> None:
     assert loaded(tmp_path, SAVED[way](text_of(made))) == replace(made, directory=tmp_path)
@@ -66,6 +67,7 @@ def test_a_file_in_utf_16_can_be_changed(made: Cluster, tmp_path: Path, warned: 
     assert warned == []
 
 
+@pytest.mark.full
 def test_unknown_keys_load_and_are_named_once(made: Cluster, tmp_path: Path) -> None:
     text = f'Version = "spring"\n{text_of(made)}qouta_bytes = 5\n"\\u001b[2J" = 1\n'
     assert loaded(tmp_path, text.encode()) == replace(made, directory=tmp_path)
@@ -88,6 +90,7 @@ def test_a_complaint_has_the_cause(made: Cluster, tmp_path: Path, right: str, wr
         loaded(tmp_path, text_of(made).replace(right, wrong).encode())
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("note", ['version = "spring"', "version = 1.2", 'contents = "/photos"', "Levels = 3"])
 def test_a_remark_that_the_first_release_ignored_changes_nothing(tmp_path: Path, note: str, warned: list) -> None:
     local = cluster.create(tmp_path / "c", b=0, clients=1)
@@ -122,6 +125,7 @@ def test_the_helper_has_a_page_in_section_8() -> None:
     assert "timeo=N" in page
 
 
+@pytest.mark.full
 def test_a_closed_pipe_is_met_with_silence_and_a_full_disk_with_a_line() -> None:
     reader, writer = os.pipe()
     os.close(reader)
@@ -150,6 +154,7 @@ def test_errors_of_tasks_become_a_line_but_bugs_do_not(capsys: pytest.CaptureFix
         raise ExceptionGroup("tasks", [LocalError("cause; remedy"), KeyError()])
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("program", [None, "no program", "#!/bin/sh\nexit 127\n"])
 def test_a_missing_or_broken_fusermount(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str | None) -> None:
     if program is not None:

@@ -1,10 +1,14 @@
 """A server that is replaced on the machine which still has its data does not go on with that."""
 
+import pytest
+
 from qunfs.cluster import config_updates
 from qunfs.health.status_queries import ask
 from qunfs.host import processes, reloading
 from tests.support.clusters import temporary_replicas
 from tests.support.programs import eventually
+
+pytestmark = pytest.mark.full
 
 
 def test_the_data_is_set_aside_at_a_reload_and_at_a_start() -> None:

@@ -18,6 +18,9 @@ from qunfs.cli.command_tree import CommandHelp, outline
 from qunfs.cli.program import program
 from tests.system.packaging.environments import run
 
+pytestmark = pytest.mark.full
+
+
 AWKWARD = """.so it's "$(touch ran)" `touch ran` [a]: \\fB 5 µs ~ \\"""
 TYPED = {
     "dem": "demo",

@@ -9,6 +9,9 @@ import pytest
 from qunfs import native
 from tests.system.packaging.environments import run
 
+pytestmark = pytest.mark.full
+
+
 COPIED = ("pyproject.toml", "setup.py", "constraints.txt", "qunfs/fuse_client/binding/hooks.c")
 UTILITIES = ("bash", "cat", "dirname", "env", "grep", "mkdir", "rm", "sed", "sha256sum", "tail")
 RECORD = 'echo "${0##*/} $*" >>calls'
@@ -48,6 +51,7 @@ def set_up(checkout: Path, *options: str, code: int = 0, **environment: str) -> 
     return said, (checkout / "calls").read_text()
 
 
+@pytest.mark.quick
 def test_tools_and_compilation_come_only_after_the_demo(checkout: Path) -> None:
     _, calls = set_up(checkout, "--for-demo")
     assert "--editable . " in calls
@@ -80,6 +84,7 @@ def test_a_pure_wheel_needs_no_mypyc(pure: str) -> None:
     assert ("mypy==" in said) != bool(pure)
 
 
+@pytest.mark.quick
 def test_only_the_full_tier_installs_extra_programs(checkout: Path) -> None:
     installs = [line for line in set_up(checkout)[1].splitlines() if line.startswith("apt-get install")]
     assert installs == ["apt-get install -y -q --no-install-recommends fuse3 postmark"]

@@ -20,6 +20,9 @@ from tests.system.posix.shared import (
 )
 from tests.system.posix.times import moves, moves_nothing
 
+pytestmark = pytest.mark.full
+
+
 test_bad_paths = bad_paths(os.mkdir)
 test_good_paths = good_paths(os.mkdir)
 test_search = needs_search(os.mkdir)
@@ -45,6 +48,7 @@ def test_mode(asked, umask, got):
     assert os.lstat("d").st_mode == stat.S_IFDIR | got
 
 
+@pytest.mark.quick
 def test_new_directory():
     with acting(ALICE), moves({".": "mc"}):
         os.mkdir("d")
@@ -56,6 +60,7 @@ def test_new_directory():
     assert made.st_ctime_ns <= parent.st_ctime_ns
 
 
+@pytest.mark.quick
 def test_parent_gains_a_link():
     before = os.stat(".").st_nlink
     os.mkdir("d")

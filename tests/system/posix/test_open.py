@@ -28,6 +28,9 @@ from tests.system.posix.shared import (
 )
 from tests.system.posix.times import moves, moves_nothing
 
+pytestmark = pytest.mark.full
+
+
 CREATE = os.O_CREAT | os.O_WRONLY
 
 

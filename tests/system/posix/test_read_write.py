@@ -14,6 +14,8 @@ from tests.system.posix.people import ALICE, acting
 from tests.system.posix.shared import opened, read, touch, write
 from tests.system.posix.times import moves, moves_nothing, settle
 
+pytestmark = pytest.mark.full
+
 
 @pytest.fixture
 def fd():

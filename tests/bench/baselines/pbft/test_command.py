@@ -10,6 +10,7 @@ def test_a_count_of_nothing_is_wrong_usage(option, capsys):
     assert "must be at least 1" in capsys.readouterr().err
 
 
+@pytest.mark.full
 def test_a_file_that_cannot_be_written_is_named(tmp_path, capsys, monkeypatch):
     monkeypatch.setattr(command, "_level", lambda *_: [])
     path = tmp_path / "absent" / "out.json"

@@ -31,6 +31,7 @@ PATIENCE_S = 100.0
 # ---- what is planned and told
 
 
+@pytest.mark.quick
 def test_every_attack_has_a_name_and_a_line() -> None:
     assert {
         name for name in ATTACKS if ATTACKS[name].by_servers
@@ -41,6 +42,7 @@ def test_every_attack_has_a_name_and_a_line() -> None:
     assert "reader-barriers" in USUAL
 
 
+@pytest.mark.quick
 def test_nobody_attacks_first_and_servers_lie_last() -> None:
     chosen = [ATTACKS["newer-barriers"], ATTACKS["barriers"]]
     assert plan(3, chosen, (1, 5)) == [(None, 0), (chosen[1], 1), (chosen[1], 5), (chosen[0], 3)]

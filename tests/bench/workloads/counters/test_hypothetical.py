@@ -41,6 +41,7 @@ def test_the_environment_is_as_before(monkeypatch: pytest.MonkeyPatch) -> None:
         assert ablation.os.environ.get(native.PURE) == before
 
 
+@pytest.mark.full
 def test_wrong_usage_says_what_is_right(tmp_path: Path) -> None:
     command = [
         sys.executable,

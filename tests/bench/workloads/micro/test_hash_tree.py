@@ -15,6 +15,7 @@ def test_the_model_accepts_only_what_was_issued() -> None:
         assert ours.valid(1, leaf, path, mac)
 
 
+@pytest.mark.full
 def test_a_tree_of_one_takes_as_many_bytes_as_today() -> None:
     assert hash_tree.tree(6, 5, 1, same=False).wire_bytes == hash_tree.today(6, 5, 1).wire_bytes == 176
 
@@ -24,6 +25,7 @@ def test_from_which_size_on_is_said_only_when_it_stays_so() -> None:
     assert said == ["from k=4", "at k=2", "never"]
 
 
+@pytest.mark.full
 def test_both_cases_get_a_verdict(capsys: pytest.CaptureFixture[str]) -> None:
     assert hash_tree.main(["--faults", "1", "--batch-max", "4", "--repeat", "1"]) == 0
     assert capsys.readouterr().out.count("fewer bytes never") == 2

@@ -2,6 +2,8 @@ import pytest
 
 from qunfs.bench.workloads.micro import in_process
 
+pytestmark = pytest.mark.full
+
 
 @pytest.mark.parametrize("b", [0, 1])
 def test_each_procedure_gets_a_line(b: int, capsys: pytest.CaptureFixture[str]) -> None:

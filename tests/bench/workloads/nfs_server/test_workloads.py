@@ -59,6 +59,7 @@ def test_wrong_files_fail_the_check(tmp_path: Path, sizes: dict[str, int]) -> No
         check(tmp_path, sizes)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("counts_first", "counted"), [(False, 1), (True, 2)])
 def test_the_first_operation_of_the_window_can_count(counts_first: bool, counted: int) -> None:
     recorder = LatencyRecorder(Schedule(0.0, 1.5, 3.5), dict, lambda done: None, counts_first=counts_first)

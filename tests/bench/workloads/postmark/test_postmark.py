@@ -73,6 +73,7 @@ def test_wrong_counts_and_errors_are_complaints() -> None:
     ]  # fmt: skip
 
 
+@pytest.mark.full
 def test_a_real_run_counts_the_same_every_time_and_leaves_nothing(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
     shown: list[Progress] = []
@@ -92,12 +93,14 @@ def test_sizes_that_postmark_cannot_divide_are_refused(tmp_path: Path) -> None:
         postmark.run(tmp_path, tmp_path, 10, 2**32 + 10)
 
 
+@pytest.mark.full
 def test_a_run_full_of_errors_ends_well_for_postmark_but_not_for_us(tmp_path: Path) -> None:
     result = postmark.run(Path("/proc"), tmp_path, 10, 10)
     assert "Error: cannot open '1' for writing" in result.errors
     assert result.complaints(postmark.expected_counts(tmp_path, 10, 10))
 
 
+@pytest.mark.full
 def test_postmark_is_killed_when_its_caller_fails(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
     seen = []

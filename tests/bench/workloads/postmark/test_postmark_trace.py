@@ -8,6 +8,7 @@ from qunfs.bench.workloads.postmark.postmark_trace import Kind
 from qunfs.protocol.model.errors import LocalError
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(("files", "transactions"), [(10, 10), (20, 60), (37, 400), (100, 3000)])
 def test_the_actions_are_postmarks(tmp_path: Path, files: int, transactions: int) -> None:
     (tmp_path / "run").mkdir()
@@ -15,6 +16,7 @@ def test_the_actions_are_postmarks(tmp_path: Path, files: int, transactions: int
     assert postmark_trace.counts(files, transactions) == result.counts
 
 
+@pytest.mark.full
 def test_a_size_is_refused_exactly_if_postmark_runs_out_of_files(tmp_path: Path) -> None:
     (tmp_path / "run").mkdir()
     assert postmark_trace.counts(5, 11) == postmark.run(tmp_path / "run", tmp_path, 5, 11).counts

@@ -34,6 +34,7 @@ def test_only_runs_that_end_before_the_seal_count_for_the_copy():
     assert effect_on_mount(COMMAND, SEALED, [], BEFORE, [Span(100, 181)])["postmark_share"] is None
 
 
+@pytest.mark.full
 def test_an_error_of_the_probe_ends_the_run(tmp_path):
     def watch(probe):
         for _ in range(6000):

@@ -18,6 +18,7 @@ from qunfs.cli.bench.target_options import by_rival, pids_of
 from qunfs.protocol.model.errors import LocalError
 
 
+@pytest.mark.full
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 def test_wrong_bytes_and_missing_files_change_what_the_steps_print(tmp_path):
     job, top = ReadingJob(tmp_path / "source", 10, 1), tmp_path / "top"
@@ -47,6 +48,7 @@ def test_rivals_are_compared_at_the_same_delay_and_with_each_other():
     assert [run.get("share_of_x") for run in runs] == [0.5, None, 2, 2, None, 0.5]
 
 
+@pytest.mark.full
 def test_a_rival_with_known_processes_is_judged_like_the_others(tmp_path):
     unknown = BenchmarkTarget({"rival": True}, tmp_path, NoServers(), None)
     known, run = replace(unknown, pids=[os.getpid()]), {"foreign_cpu": 0.5, "stolen_cpu": 0, "disturbed": True}
@@ -56,6 +58,7 @@ def test_a_rival_with_known_processes_is_judged_like_the_others(tmp_path):
     assert (found.count(os.getpid()), found.count(child.pid)) == (1, 1)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("command", "why"),
     [("echo no such volume; false", "failed: no such volume"), ("exit 3", "exit code 3"), ("true", "must mount")],
@@ -70,6 +73,7 @@ def test_a_mount_command_that_mounts_nothing_is_reported(tmp_path, command, why)
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.full
 def test_a_line_keeps_the_order_of_packets_in_both_directions():
     (here, near), (far, there), (stopper, stop) = (socket.socketpair(type=socket.SOCK_SEQPACKET) for _ in range(3))
     line = threading.Thread(target=forward, args=(near.fileno(), far.fileno(), 0.001, stop.fileno()))

@@ -24,6 +24,7 @@ def test_a_step_brings_those_that_it_needs() -> None:
     assert [step.name for step in steps_for(["rm", "git-status"])] == ["untar", "git-commit", "git-status", "rm"]
 
 
+@pytest.mark.full
 def test_failures_and_wrong_results_are_noticed(tmp_path: Path) -> None:
     job = CommandWorkload(tmp_path / "source", ["md5sum"], 10, 1)
     untar, md5sum = job.steps
@@ -62,6 +63,7 @@ def test_a_mount_is_compared_with_rivals_and_with_those_that_differ_in_one_thing
     assert [run.get("share_of_least_delay") for run in runs] == [None, 0.5, None, 0.2, None]
 
 
+@pytest.mark.full
 @pytest.mark.skipif(not shutil.which("postmark"), reason="needs postmark")
 def test_postmark_as_a_step_is_judged_by_its_counts_and_errors(tmp_path: Path) -> None:
     job = CommandWorkload(tmp_path / "source", ["postmark"], 10, 1, (20, 20))
@@ -80,11 +82,13 @@ def test_a_postmark_that_would_end_early_is_no_step(tmp_path: Path) -> None:
         CommandWorkload(tmp_path / "source", ["postmark"], 10, 1, (5, 3000))
 
 
+@pytest.mark.full
 def test_what_is_removed_needs_no_check(tmp_path: Path) -> None:
     assert not CommandWorkload(tmp_path / "a", ["untar", "rm-all"], 10, 1).leaves_results
     assert CommandWorkload(tmp_path / "b", ["rm", "rm-all"], 10, 1).leaves_results
 
 
+@pytest.mark.full
 def test_eight_untars_leave_the_same_trees_in_a_row_and_at_once(tmp_path: Path) -> None:
     job, top = CommandWorkload(tmp_path / "source", ["untars", "untars-at-once"], 10, 1), tmp_path / "top"
     top.mkdir()
@@ -95,6 +99,7 @@ def test_eight_untars_leave_the_same_trees_in_a_row_and_at_once(tmp_path: Path) 
     assert len(list(top.glob("*/*/tree/lib"))) == 16
 
 
+@pytest.mark.full
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 def test_cold_steps_run_on_one_tree(tmp_path: Path) -> None:
     job = CommandWorkload(tmp_path, ["cold-ls", "cold-git-status", "cold-rm"], 10, 1)

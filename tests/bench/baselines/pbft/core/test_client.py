@@ -17,6 +17,7 @@ from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from tests.bench.baselines.pbft.group import Group, Packet, fetch, increment
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", [*range(30), 1010, 1562, 1700, 1722])
 def test_reads_among_writes_are_linearizable(seed: int) -> None:
     """On a counter that is only incremented: no read is older than what was known when it began, none goes back."""

@@ -32,6 +32,7 @@ def test_every_number_of_faults(faults: int) -> None:
     group.check_same(complete=True)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", range(30))
 @pytest.mark.parametrize("commit_delay_s", [0.0, 0.02])
 def test_reordered_duplicated_and_lost_messages(seed: int, commit_delay_s: float) -> None:
