@@ -179,10 +179,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 
     config.hook.pytest_deselected(items=[item for item in items if not runs(item)])
     items[:] = filter(runs, items)
-    if config.option.timeout is None:
-        for item in items:
-            method = "thread" if item.get_closest_marker("sigalrm") else None
-            item.add_marker(pytest.mark.timeout(TIMEOUTS_S[tier_of(item)], method=method))
+    for item in items:
+        seconds = TIMEOUTS_S[tier_of(item)] if config.option.timeout is None else config.option.timeout
+        item.add_marker(pytest.mark.timeout(seconds, method="thread" if item.get_closest_marker("sigalrm") else None))
     if "PYTEST_XDIST_WORKER" in os.environ:
         items.sort(key=_turn)
 

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
 async def test_idle_objects_that_hold_much_get_an_update(monkeypatch):
-    yard = yards.Yard()
+    yard = yards.ScanHarness()
     monkeypatch.setattr(yards, "_SECONDS_MAX", 10_000)
     monkeypatch.setattr(expired_sessions, "time", SimpleNamespace(time_ns=lambda: yard.wall_ns))
     busy, quiet = await yard.create(b"busy"), await yard.create(b"quiet")

@@ -24,7 +24,7 @@ from tests.support import scan_harness as yards
 @pytest.fixture
 def yard(monkeypatch, autojump_clock):
     monkeypatch.setattr(yards, "_SECONDS_MAX", 20_000)
-    return yards.Yard()
+    return yards.ScanHarness()
 
 
 async def removed(yard, name: bytes) -> int:

@@ -69,7 +69,9 @@ def test_every_package_has_a_folder_of_tests():
 
 
 def test_a_test_has_the_timeout_of_its_tier(request):
-    assert request.node.get_closest_marker("timeout").args == (TIMEOUTS_S[QUICK],)
+    assert request.node.get_closest_marker("timeout").args[0] in {TIMEOUTS_S[QUICK], request.config.option.timeout} - {
+        None
+    }
 
 
 @pytest.mark.full

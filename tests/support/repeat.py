@@ -6,6 +6,7 @@ expected failures refer to, and collects all repetitions before it knows which t
 
 import sys
 import time
+from collections import Counter
 from functools import partial
 from pathlib import Path
 from time import perf_counter
@@ -39,23 +40,23 @@ def pytest_configure(config: pytest.Config) -> None:
 class _Repeater:
     def __init__(self, runs: int, races: bool) -> None:
         self._runs, self._is_repeating = runs, False
-        self._uses = 0
-        """The number of times that a real process, thread or clock was used.  Only ``--races`` counts them."""
+        self._uses = Counter()
+        """How often a process or thread was started, and a real clock read.  Only ``--races`` counts them."""
         self._real_fixtures = set()
         if races:
             self._watch()
 
     def _watch(self) -> None:
         def audit(event, _arguments):
-            self._uses += event in _STARTS or event.startswith("_thread.start")
+            self._uses["start"] += event in _STARTS or event.startswith("_thread.start")
 
         def read(clock, *arguments):
-            self._uses += sys._getframe(1).f_code.co_filename.startswith(_OURS)
+            self._uses["clock"] += sys._getframe(1).f_code.co_filename.startswith(_OURS)
             return clock(*arguments)
 
-        def counted(method):
+        def counted(method, kind):
             def call(*arguments, **options):
-                self._uses += 1
+                self._uses[kind] += 1
                 return method(*arguments, **options)
 
             return call
@@ -64,32 +65,33 @@ class _Repeater:
         for name in _CLOCKS:
             setattr(time, name, partial(read, getattr(time, name)))
         clock, threads = trio._core._run.SystemClock, trio._core._thread_cache.ThreadCache
-        clock.start_clock, threads.start_thread_soon = counted(clock.start_clock), counted(threads.start_thread_soon)
+        clock.start_clock = counted(clock.start_clock, "clock")
+        threads.start_thread_soon = counted(threads.start_thread_soon, "start")
 
     @pytest.hookimpl(wrapper=True)
     def pytest_fixture_setup(self, fixturedef: pytest.FixtureDef):
-        before = self._uses
+        before = self._uses["start"]
         value = yield
-        if self._uses > before and fixturedef.scope != "function":
+        if self._uses["start"] > before and fixturedef.scope != "function":
             self._real_fixtures.add(fixturedef)
         return value
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_call(self, item: pytest.Function) -> None:
         """Count a shared fixture, such as a cluster, for each test that uses it."""
-        self._uses += not self._real_fixtures.isdisjoint(item._request._fixture_defs.values())
+        self._uses["start"] += not self._real_fixtures.isdisjoint(item._request._fixture_defs.values())
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtest_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
         if self._is_repeating:
             return None
-        self._is_repeating, before, runs, done = True, self._uses, max(2, self._runs), 0
+        self._is_repeating, before, runs, done = True, self._uses.total(), max(2, self._runs), 0
         while done < runs - 1:
             began = perf_counter()
             # With the module as the next item, pytest keeps all but the test's own fixtures.
             item.ihook.pytest_runtest_protocol(item=item, nextitem=item.parent)
             done += 1
-            if self._uses > before and done <= 2:  # The first run may include the setup of shared fixtures.
+            if self._uses.total() > before and done <= 2:  # The first run may include the setup of shared fixtures.
                 runs = max(runs, SHORT_RUNS if perf_counter() - began < SHORT_S else RUNS)
             item._report_sections.clear()
             if item.session.shouldfail:
