@@ -1,8 +1,11 @@
 """Released methods, and released forms of calls, that ``old_names.FALLBACKS`` attaches to today's code."""
 
+from collections.abc import Iterator
+
 from qunfs.admin.resize import ResizeReadiness
 from qunfs.cli import snapshot_reports
 from qunfs.cluster import Cluster
+from qunfs.mirror.copy_progress import CopyProgress
 from qunfs.nfs.types import sattr3
 from qunfs.nfsd.locks.callbacks import Callbacks
 from qunfs.nfsd.locks.lost_locks import LostLocks
@@ -18,6 +21,7 @@ from qunfs.snapshots.restoring import RestoreResult
 from qunfs.snapshots.taking import SnapshotResult
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import OpenFile
+from qunfs.vfs.write_errors import WriteErrors
 
 
 def add_host(self: MonitorList, host: Host) -> None:
@@ -137,3 +141,15 @@ def outdated(self: FileLayer, obj: int) -> OpenFile | None:
     """Return an object's open file if others may have changed its contents."""
     file = self._files.find(obj)
     return file if file is not None and self.contents.may_be_outdated(file) else None
+
+
+def replaced(self: WriteErrors, obj: int, start: int, end: float) -> None:
+    """Clear the loss of a range that was rewritten or cut off."""
+    self.make_up(obj, (start, end))
+
+
+def listers(self: CopyProgress) -> Iterator[tuple[int, int]]:
+    """Return each uncopied object with the bitmap of the servers that list a later version."""
+    found: dict[int, int] = {}
+    pending = self.pending(lambda obj, servers: bool(found.setdefault(obj, servers)))
+    return ((obj, found.pop(obj)) for obj in pending)

@@ -144,7 +144,7 @@ CHANGED = {
         qunfs.fuse_client.interrupts: any_signal_sets
         qunfs.fuse_client.kernel_caches: KernelCaches KernelCaches.answered KernelCaches.committed KernelCaches.followed
         qunfs.fuse_client.kernel_caches: KernelCaches.forget KernelCaches.is_append KernelCaches.outdated
-        qunfs.fuse_client.kernel_caches: KernelCaches.waiting Size Size.is_blank Size.news Size.part
+        qunfs.fuse_client.kernel_caches: KernelCaches.waiting Size Size.news Size.part
         qunfs.fuse_client.kernel_names: Dentries.above Dentries.keep Dentries.looked_up Dentries.not_delegated
         qunfs.fuse_client.kernel_pages: KernelPages.drop_for KernelPages.read KernelPages.write
         qunfs.fuse_client.locks: MountLocks MountLocks.at_once
@@ -216,7 +216,7 @@ CHANGED = {
     ),
     "a step or datum of an algorithm that has been replaced, or that needs more input": (
         """
-        qunfs.daemons.snapshot_access: Opened Opened.keep_record Opened[:]
+        qunfs.daemons.snapshot_access: Opened Opened[:]
         qunfs.delegation.backlog: Backlog.add Backlog.load_of
         qunfs.delegation.sender: Sender.ended
         qunfs.dump.copy: Copy.miscounted Copy.named_before_gone Copy.seen_after
@@ -226,7 +226,6 @@ CHANGED = {
         qunfs.protocol.replica.lives: Lives.own
         qunfs.protocol.store.version_tree: VersionTree.load
         qunfs.protocol.version_tree: VersionTree.load
-        qunfs.resize.notes: Notes.listers
         qunfs.snapshots.rows: Rows.count
         qunfs.snapshots.trees: Change
         """,
@@ -257,7 +256,7 @@ CHANGED = {
         qunfs.vfs.local: LocalContents LocalContents.commit LocalContents.prepare_write LocalContents.tell_loss
         qunfs.vfs.locking: FileLocks FileLocks.attach
         qunfs.vfs.loss_notes: LossNotes
-        qunfs.vfs.losses: Losses Losses.hear Losses.note Losses.replaced Losses.told
+        qunfs.vfs.losses: Losses Losses.hear Losses.note Losses.told
         qunfs.vfs.name_cache: NameCache.name_of
         qunfs.vfs.open_file: Handle Handle.caller Handle.is_direct Handle.keeps_pages Handle.thread LocalState
         qunfs.vfs.open_file: LocalState.syncing OpenFile OpenFile.at_removal OpenFile.is_loss_new OpenFile.is_paged

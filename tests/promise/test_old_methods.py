@@ -25,7 +25,8 @@ def quota():
 
 def test_every_renamed_member_leads_to_one_that_exists():
     for old, new in MEMBERS.items():
-        assert f".{new}" in signatures.describe("", resolve_name(old.rpartition(".")[0])), old
+        cls = resolve_name(old.rpartition(".")[0])
+        assert hasattr(cls, new) or f".{new}" in signatures.describe("", cls), old
 
 
 async def test_renamed_methods_and_keywords_work():
