@@ -5,6 +5,7 @@ expected failures refer to, and collects all repetitions before it knows which t
 """
 
 import sys
+import threading
 import time
 from collections import Counter
 from functools import partial
@@ -48,7 +49,7 @@ class _Repeater:
 
     def _watch(self) -> None:
         def audit(event, _arguments):
-            self._uses["start"] += event in _STARTS or event.startswith("_thread.start")
+            self._uses["start"] += event in _STARTS
 
         def read(clock, *arguments):
             self._uses["clock"] += sys._getframe(1).f_code.co_filename.startswith(_OURS)
@@ -65,6 +66,7 @@ class _Repeater:
         for name in _CLOCKS:
             setattr(time, name, partial(read, getattr(time, name)))
         clock, threads = trio._core._run.SystemClock, trio._core._thread_cache.ThreadCache
+        threading.Thread.start = counted(threading.Thread.start, "start")
         clock.start_clock = counted(clock.start_clock, "clock")
         threads.start_thread_soon = counted(threads.start_thread_soon, "start")
 
