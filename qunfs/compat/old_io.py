@@ -296,6 +296,7 @@ def _field_of(part: str, name: str, default: object = None) -> property:
 
 _OLD_MEMBERS: Final[dict[type, dict[str, object]]] = {
     OpenFile: {
+        "telling": _field_of("local", "commit_in_doubt"),
         **{each.name: _field_of("local", each.name) for each in fields(LocalState)},
         "root_ctime": _field_of("replicated", "root_ctime"),
         "has_lost_writes": property(lambda _: False, lambda *_: None),

@@ -11,6 +11,8 @@ from tests.promise import names, signatures
 
 def broken(calls):
     """Return, by dotted name, how the recorded calls and members differ.  Missing top-level names are left out."""
+    for adapters in ("old_io", "old_handlers"):  # These add members to classes, so the order of tests would matter.
+        import_module(f"qunfs.compat.{adapters}")
     found = {}
     for module, lines in calls.items():
         for name, was in lines.items():
