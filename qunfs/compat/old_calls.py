@@ -98,11 +98,6 @@ def flush(new: Function, /, context: Any, fetch: Any, credentials: Any, lease: A
     return new(context, credentials, lease)
 
 
-def drop_order(new: Function, /, version: int, since: int) -> Any:
-    """Create a ``DropOrder``, whose field ``time_s`` was called ``since``."""
-    return new(version, since)
-
-
 def files(new: Function, /, *args: Any, **kwargs: Any) -> Any:
     """Pass the old keyword arguments ``cache`` and ``gathering`` as ``inodes`` and ``write_back``."""
     today = {"cache": "inodes", "gathering": "write_back"}

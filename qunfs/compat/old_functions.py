@@ -5,6 +5,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+import trio
+
 from qunfs.admin.empty_start import require_may_start_empty, require_redundancy
 from qunfs.admin.membership_changes import require_others
 from qunfs.admin.resize import _has_switched
@@ -18,6 +20,9 @@ from qunfs.health.collect import block_servers, collect, collect_servers, new_se
 from qunfs.health.replicas import ClusterStatus, cut_off
 from qunfs.health.status_queries import cluster_status
 from qunfs.net.tls import TlsIdentity
+from qunfs.nfs.name_cache_waits import WAIT_S
+from qunfs.nfs.types import RENAME3res
+from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.errors import LocalError
 from qunfs.snapshots import tree_diff
 from qunfs.snapshots.catalog import Snapshot
@@ -121,3 +126,9 @@ def changes(
 ) -> Iterator[tree_diff.Change]:
     """Return the changes at and below a path."""
     return tree_diff.changes(old, new, path, tops, {})
+
+
+async def outlast_belief(result: RENAME3res) -> None:
+    """Wait until no mount can still have cached the old name of a renamed directory."""
+    if is_directory(result.moved) or is_directory(result.replaced):
+        await trio.sleep(WAIT_S)

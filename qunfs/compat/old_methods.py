@@ -1,6 +1,7 @@
 """Released methods, and released forms of calls, that ``old_names.FALLBACKS`` attaches to today's code."""
 
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 from qunfs.admin.resize import ResizeReadiness
 from qunfs.cli import snapshot_reports
@@ -19,9 +20,13 @@ from qunfs.protocol.model.quorum import mask_of
 from qunfs.snapshots.catalog import Snapshot
 from qunfs.snapshots.restoring import RestoreResult
 from qunfs.snapshots.taking import SnapshotResult
+from qunfs.vfs.errors import StatusError
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.open_file import OpenFile
 from qunfs.vfs.write_errors import WriteErrors
+
+if TYPE_CHECKING:  # The NFS server runs without FUSE.
+    from qunfs.fuse_client.callers import AccessCheck
 
 
 def add_host(self: MonitorList, host: Host) -> None:
@@ -122,6 +127,14 @@ async def make_durable(self: FileLayer, file: OpenFile) -> None:
     await self.contents.commit(file, durable=True)
 
 
+async def sync(self: FileLayer, file: OpenFile) -> None:
+    """Commit a file durably.  Raises StatusError if it has lost writes that were not yet reported."""
+    await self.commit(file, durable=True)
+    if (status := self._errors.error_since(file.object)) is not None:
+        self._errors.mark_heard(file.object, self._errors.count)
+        raise StatusError(status)
+
+
 async def set_with_changes(self: FileLayer, file: OpenFile, new: sattr3, credentials: Credentials) -> bool:
     """Commit a file's changes together with new attributes, or return False if they must go separately."""
     return await self.contents.commit_with(file, new, credentials)
@@ -153,3 +166,13 @@ def listers(self: CopyProgress) -> Iterator[tuple[int, int]]:
     found: dict[int, int] = {}
     pending = self.pending(lambda obj, servers: bool(found.setdefault(obj, servers)))
     return ((obj, found.pop(obj)) for obj in pending)
+
+
+def is_met(self: "AccessCheck", mode: int, uid: int, gid: int, who: Credentials) -> bool:
+    """Return whether the credentials pass a check on an object without an ACL."""
+    return self.is_met(mode, uid, gid, b"", who)
+
+
+def explained(self: "AccessCheck", mode: int, uid: int, gid: int, who: Credentials) -> Credentials:
+    """Return the credentials with the group that they need, for an object without an ACL."""
+    return self.explained(mode, uid, gid, b"", who)

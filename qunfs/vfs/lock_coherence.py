@@ -259,9 +259,12 @@ def seat_of_mount(client: int, store: ContentStore, label: str, nursery: trio.Nu
     Its ``place`` is the same across restarts of the mount, but differs for a copy of the contents folder at another
     path or on another host.
     """
-    host = socket.gethostname()
-    place = blake2b(store.identity + os.fsencode(f"{host} {store.folder.absolute()}"), digest_size=PLACE_BYTES)
-    return LockerIdentity(client, place.digest(), f"{host}:{os.getpid()} {label}", nursery)
+    return LockerIdentity(client, _place_of(store), f"{socket.gethostname()}:{os.getpid()} {label}", nursery)
+
+
+def _place_of(store: ContentStore) -> bytes:
+    where = os.fsencode(f"{socket.gethostname()} {store.folder.absolute()}")
+    return blake2b(store.identity + where, digest_size=PLACE_BYTES).digest()
 
 
 @contextlib.asynccontextmanager

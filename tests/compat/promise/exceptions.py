@@ -82,9 +82,8 @@ REMOVED = {
         """
         qunfs.vfs: announcing reports taking_over
         qunfs.vfs.appending: note_append report_whole
-        qunfs.vfs.locking: locking place_of
+        qunfs.vfs.locking: locking
         qunfs.vfs.losses: UNTOLD
-        qunfs.vfs.moving: outlast_belief
         qunfs.vfs.roots: may_be_outdated
         """,
         THIRD_AND_FOURTH,
@@ -137,7 +136,6 @@ CHANGED = {
         qunfs.fuse_client.ahead: Ahead.missed
         qunfs.fuse_client.append_calls: Part Part.of
         qunfs.fuse_client.cache_updates: CacheUpdates
-        qunfs.fuse_client.callers: Need.explained Need.is_met
         qunfs.fuse_client.dentries: Dentries Dentries.take
         qunfs.fuse_client.getattr: AttributeReader.places
         qunfs.fuse_client.hooks: Current.target_fh Current.target_offset

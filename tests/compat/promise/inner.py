@@ -43,7 +43,8 @@ def _faults(name, was, top, thing, lines):
     forms = [lines]
     for owner in getattr(thing, "__mro__", [thing]):
         key = f"{owner.__module__}:{getattr(owner, '__name__', '')}{name.removeprefix(top)}"
-        for old, new in (KEYWORDS.get(key) or KEYWORDS.get(f"{key}.__init__", {})).items():
+        renamed = KEYWORDS.get(key) or KEYWORDS.get(f"{key}.__init__") or KEYWORDS.get(f"{key}.__new__", {})
+        for old, new in renamed.items():
             was = re.sub(rf"\b{old}\b", new, was)
         if key in FALLBACKS and name in lines:
             line = signatures.describe(name, getattr(old_methods, FALLBACKS[key]))[name]

@@ -51,6 +51,17 @@ def test_what_is_patched_under_an_old_name_is_patched_where_it_is_used() -> None
     assert client.no_quorum is real
 
 
+def test_a_patch_follows_a_name_that_was_also_renamed() -> None:
+    servers, old = import_module("qunfs.admin.servers"), "qunfs.admin.upkeep_beside.start"
+    real, namesake = servers.start_upkeep, servers.start
+    with patch(old, None):
+        assert (servers.start_upkeep, servers.start) == (None, namesake)
+    with pytest.MonkeyPatch.context() as patching:
+        patching.setattr(old, None)
+        assert (servers.start_upkeep, servers.start) == (None, namesake)
+    assert (servers.start_upkeep, servers.start) == (real, namesake)
+
+
 def test_undoing_a_monkeypatch_under_an_old_name_restores_the_value() -> None:
     real = client.no_quorum
     with pytest.MonkeyPatch.context() as patching:

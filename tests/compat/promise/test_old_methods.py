@@ -1,5 +1,6 @@
 """Released methods, keywords and functions do their work through today's code."""
 
+import errno
 from ipaddress import ip_address
 from pkgutil import resolve_name
 from unittest.mock import Mock
@@ -13,8 +14,15 @@ from qunfs.nfsd.locks.callbacks import Callbacks
 from qunfs.nfsd.locks.monitor_list import MonitorList
 from qunfs.nfsd.locks.owners import AddressPair, Host, LockOrigin, Owner, Quota
 from qunfs.nfsd.locks.shares import Share, Shares
+from qunfs.objects.permissions import READ
+from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
+from qunfs.vfs.errors import StatusError
 from tests.compat.promise import signatures
+from tests.support.file_layers import blocks, mount
+
+__all__ = ["blocks", "mount"]
+
 
 HOST = Host(ip_address("127.0.0.1"), b"ann")
 
@@ -81,3 +89,24 @@ def test_removed_functions_answer_as_before(tmp_path):
 def test_the_version_names_every_older_protocol_and_data_format():
     assert all(str(protocol) in formats()["wire"] for protocol in range(OLDEST, PROTOCOL + 1))
     assert "qunfs 3, qunfs 4, qunfs 5" in formats()["replica data"]
+
+
+def test_a_class_with_a_renamed_field_is_still_a_type():
+    drop = resolve_name("qunfs.cluster.snapshots:Drop")
+    assert isinstance(drop(1, since=2), drop | None)
+
+
+def test_access_checks_need_no_acl():
+    need, who = resolve_name("qunfs.fuse_client.callers:Need")(1, READ), Credentials(7, 7)
+    assert not need.is_met(0o640, 0, 50, who)
+    assert need.is_met(0o640, 0, 50, need.explained(0o640, 0, 50, who))
+
+
+@pytest.mark.full
+async def test_sync_reports_lost_writes_once(mount):
+    here = mount()
+    handle = await here.open(await here.create())
+    here.files.errors.add(handle.file.object, OSError(errno.EIO, "lost"))
+    with pytest.raises(StatusError):
+        await here.io.sync(handle.file)
+    await here.io.sync(handle.file)
