@@ -103,3 +103,10 @@ class Client:
         made = await self.call(NFS, 8, opaque(mounted.opaque(64)) + opaque(name) + uints(0, 1, 0o666, 0, 0, 0, 0, 0))
         assert (made.uint(), made.boolean()) == (0, True)
         return made.opaque(64)
+
+
+async def regains(manager, client, *span) -> bool:
+    """Reclaim a lock, and return whether it is held again.  The reply is GRANTED either way."""
+    before = manager.table.held()
+    assert await client.lock(*span, reclaim=True) == GRANTED
+    return manager.table.held() != before

@@ -16,6 +16,7 @@ def test_every_release_is_recorded() -> None:
     assert {"4934f9b", "51d6617", "7074c879", "9489ef97", "734cec41"} <= set(RELEASES)
 
 
+@pytest.mark.pure
 @each_release
 def test_every_command_line_means_the_same(release: str) -> None:
     recorded = read(release, "commands")

@@ -85,13 +85,14 @@ class Release:
     def __init__(self, commit, place):
         source = place / "source"
         source.mkdir()
-        archive = subprocess.run(["git", "archive", commit], cwd=HERE.parent.parent, capture_output=True, check=True)
+        archive = subprocess.run(["git", "archive", commit], cwd=HERE.parents[2], capture_output=True, check=True)
         subprocess.run(["tar", "-x"], input=archive.stdout, cwd=source, check=True)
         venv.create(place / "env", symlinks=True)
         (packages,) = place.glob("env/lib/*/site-packages")
         (packages / "release.pth").write_text(f"{source}\n{sysconfig.get_path('purelib')}\n")
         self.can_resize = (source / "qunfs/resize").is_dir()
         self.can_share = (source / "qunfs/cluster/cards.py").exists()
+        self.lingering = f"tests.{next(source.glob('tests/*/lingering.py')).parent.name}.lingering"
         self.python = place / "env/bin/python"
         self.qunfs = (self.python, "-m", "qunfs.cli.main")
         self.how = {"cwd": "/", "env": os.environ | {"QUNFS_PURE": "1", "PYTHONPATH": ""}}
@@ -107,7 +108,7 @@ class Release:
     @contextlib.contextmanager
     def doomed(self, directory, point, *options):
         """The process of a mount that sends only when it must, and is killed after the block."""
-        lingering = [self.python, "-m", "tests.support.lingering", "qunfs"]
+        lingering = [self.python, "-m", self.lingering, "qunfs"]
         with subprocess.Popen([*lingering, "mount", directory, point, "-f", *options], **self.how) as mount:
             try:
                 eventually(point.is_mount)

@@ -19,7 +19,11 @@ import msgpack
 from qunfs.protocol.history import Kind
 from qunfs.protocol.messages import Status
 from qunfs.server.disk_rows import DiskRows
-from tests.simulation import scripted
+
+try:
+    from tests.simulation import scripted
+except ImportError:  # Its place up to 734cec41.
+    from tests.protocol import scripted
 
 BUSY, MISSING, ON_A_COPY, LEFT, RIGHT, PLAIN, BARRED, FRESH, BURIED, BURIED_LAST = range(60, 70)
 OBJECTS = (BUSY, MISSING, ON_A_COPY, LEFT, RIGHT, PLAIN, BARRED)

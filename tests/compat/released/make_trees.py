@@ -1,6 +1,8 @@
 """Makes ``trees-COMMIT.json.xz``: the sealed blocks of a file with stacks of pieces, as the running code stores them.
 
-python -m tests.compat.released.make_trees COMMIT        # in a checkout of that commit
+python -m tests.compat.released.make_trees COMMIT
+
+Run it in a checkout of that commit.  Up to 734cec41, its package is tests.released.
 """
 
 import json

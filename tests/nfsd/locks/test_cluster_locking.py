@@ -14,12 +14,11 @@ from qunfs.nfsd.locks.cluster_locking import server_locks
 from qunfs.nfsd.rpc import Peer
 from qunfs.protocol.model.errors import LocalError
 from tests.nfsd.in_process import together
-from tests.nfsd.locks.in_process import regains
 from tests.nfsd.locks.servers import GRACE_S, cluster
 from tests.support.metadata import ROOT_USER
 from tests.support.nfs_caller import ok
 from tests.support.nfs_tcp import held
-from tests.support.nlm_client import BLOCKED, DEADLCK, DENIED, GRACE, GRANTED
+from tests.support.nlm_client import BLOCKED, DEADLCK, DENIED, GRACE, GRANTED, regains
 from tests.support.rfc1813 import GUARDED
 
 __all__ = ["cluster"]

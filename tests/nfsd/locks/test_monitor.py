@@ -12,8 +12,7 @@ from qunfs.nfsd.locks.owners import AddressPair, Host, Quota
 from qunfs.nfsd.rpc import Peer
 from qunfs.nfsd.xdr import opaque, uints
 from qunfs.protocol.model.errors import LocalError
-from tests.nfsd.locks.in_process import regains
-from tests.support.nlm_client import BLOCKED, COOKIE, DENIED, FAILED, GRACE, GRANTED, NLM, NOLOCKS, NSM
+from tests.support.nlm_client import BLOCKED, COOKIE, DENIED, FAILED, GRACE, GRANTED, NLM, NOLOCKS, NSM, regains
 from tests.support.programs import until
 
 pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]

@@ -323,6 +323,7 @@ def _register_cases(made):
         yield f"register request {payload[0]}", rule, partial(is_served, payload)
 
 
+@pytest.mark.sigalrm
 def test_every_method_and_message_follows_its_stated_rule(tmp_path, monkeypatch):
     monkeypatch.setattr(time_limit, "SECONDS_MAX", PATIENCE_S)
     made = cluster.create(tmp_path / "c", b=0, clients=1, contents="replicated")

@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from qunfs.host import processes
-from tests.support.clusters import mounted, running
+from tests.support.clusters import ASYNC, mounted, up
+from tests.support.programs import done
 
 
 @dataclass
@@ -30,7 +31,8 @@ class OneReplica:
 @contextmanager
 def one_replica(base: Path, cache_s: int = 0) -> Iterator[OneReplica]:
     options = f"attr_timeout={cache_s},entry_timeout={cache_s}"
-    with running(base / "c", b=0) as made, mounted(made.directory, base / "m", "-o", options, lazily=True) as top:
+    done("init", base / "c", "-b", "0")
+    with up(base / "c", *ASYNC) as made, mounted(made.directory, base / "m", "-o", options, lazily=True) as top:
         one = OneReplica(made.directory, top, processes.replica_pid(made, 0))
         try:
             yield one

@@ -57,10 +57,9 @@ def place(request: pytest.FixtureRequest, base: Path) -> Iterator[Path]:
     if request.param == PLAIN:
         yield where
         return
-    with (
-        clusters.running(base / f"cluster{number}", b=1, contents="replicated") as made,
-        clusters.mounted(made.directory, where, lazily=True),
-    ):
+    cluster = base / f"cluster{number}"
+    clusters.done("init", cluster, "-b", "1", "--contents", "replicated")
+    with clusters.up(cluster, *clusters.ASYNC), clusters.mounted(cluster, where, lazily=True):
         yield where
 
 
