@@ -7,6 +7,7 @@ from typing import Final
 import trio
 
 from qunfs.admin.empty_start import require_may_start_empty, require_redundancy
+from qunfs.base.paths import require_link_target
 from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
@@ -14,7 +15,7 @@ from qunfs.health import stop_safety
 from qunfs.health.collect import collect_servers
 from qunfs.health.replicas import progress
 from qunfs.host import processes, systemd_units
-from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.errors import LocalError, StorageError
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.scan.abandoned_records import AbandonedRecords
 from qunfs.scan.lagging import refresh
@@ -27,18 +28,27 @@ SILENT_S_MAX: Final = 30.0
 
 def discard(cluster: Cluster, server: int, force: bool) -> Path | None:
     """Stop a server and move its data aside.  Return the new path, or None if it had no data.  Raises LocalError."""
-    from qunfs.server.store import set_aside
-
     if not cluster.is_here(server):
         raise LocalError(f"server {server} is not on this machine: run the same command on its machine")
     require_redundancy(cluster, server)
+    require_link_target(cluster.data_directory(server))
     if force:
         # Check now, or the start would be refused only after the data is gone.
         require_may_start_empty(cluster, [server])
     else:
         stop_safety.require(collect_servers(cluster), stop_safety.Action.REBUILD, server)
     systemd_units.stop(cluster, [server])
-    return set_aside(cluster.data_directory(server)) if cluster.data_directory(server).exists() else None
+    return set_data_aside(cluster, server)
+
+
+def set_data_aside(cluster: Cluster, server: int) -> Path | None:
+    """Set a stopped server's data aside.  Return the new path, or None if it had no data.  Raises LocalError."""
+    from qunfs.server.store import set_aside
+
+    try:
+        return set_aside(cluster.data_directory(server)) if cluster.data_directory(server).exists() else None
+    except StorageError as error:
+        raise LocalError(str(error)) from error
 
 
 async def await_ready(

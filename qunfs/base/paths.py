@@ -33,6 +33,15 @@ def absolute(path: Path) -> Path:
         raise LocalError(f"{path}: the current directory was removed; go elsewhere or give absolute paths") from error
 
 
+def require_link_target(path: Path) -> None:
+    """Raise LocalError if a directory is a symbolic link that leads nowhere, as before its disk is mounted."""
+    if path.is_symlink() and not path.exists():
+        raise LocalError(
+            f"{path} links to {path.readlink()}, which is missing: mount its disk; if that is lost, create the "
+            "directory on a new one"
+        )
+
+
 def sync_directory(directory: Path, *, names_only: bool = False) -> None:
     """Sync a directory, so that its entries survive a power cut.  Raises OSError.
 

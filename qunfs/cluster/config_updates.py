@@ -227,19 +227,6 @@ def overrule(directory: Path | str) -> Cluster:
         return commit(cluster)
 
 
-def set_data_aside(cluster: Cluster, server: int) -> Path | None:
-    """Move a replaced server's data directory out of the way, and return its new path, or None if it had none."""
-    data = cluster.data_directory(server)
-    aside = data.with_name(f"{data.name}.before-{cluster.version}")
-    try:
-        data.rename(aside)
-    except FileNotFoundError:
-        return None
-    except OSError as error:
-        raise LocalError(f"{data}: {error.strerror}; move it away before server {server} starts") from error
-    return aside
-
-
 @contextlib.contextmanager
 def _changing(directory: Path | str) -> Iterator[Cluster]:
     """Lock the cluster like :func:`locked`, but refuse an outdated or forked file, or a resize in progress."""

@@ -6,23 +6,29 @@ shutdown.
 
 If the machine, and not just the process, crashed during an ``async`` run, acknowledged updates may be lost.  A replica
 that forgets them is in effect Byzantine, so such a store is refused.
+
+Data that must no longer be used is *set aside* in a subdirectory, ``old1``, ``old2`` and so on, because the directory
+itself may be a mount point or a link.  The files first move to ``old.part``, one by one, and that is then renamed.
+While ``old.part`` exists, each file is either in it or beside it, and together they are the old data.  Whoever next
+locks the directory finishes the move before anything else.  Earlier releases used siblings, such as ``data.old1``.
 """
 
 import contextlib
 import fcntl
 import os
+import shutil
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from qunfs.base.paths import sync_directory
+from qunfs.base.paths import give_to_owner, make_folder, require_link_target, sync_directory
 from qunfs.base.system_errors import process_remedy
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.protocol.replica.startup import HAS_PAST, Outdated, is_unused
 from qunfs.protocol.store.versions import Genesis, VersionStore
-from qunfs.server.database_rewrite import remove_leftovers
+from qunfs.server.database_rewrite import FOLDER, remove_leftovers
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
 
@@ -31,6 +37,19 @@ ACCEPTED_LOSS: Final = b"accepted loss"
 """Key of the flag that is set when a replica was started although it may have lost acknowledged updates."""
 _REPLACEMENT: Final = b"replacement"
 """Key under which the store records, at its creation, the id that cluster.toml gives a replacement server."""
+_MOVING: Final = "old.part"
+_DATA: Final = (
+    "data.mdb",
+    "lock.mdb",
+    "journal",
+    "journal.new",
+    "clean",
+    "unclean",
+    "unclean.new",
+    "registers",
+    FOLDER,
+)
+"""The entries that are set aside.  The disk may hold others, such as ``lost+found`` or the server's blocks."""
 _RECOVERED_BYTES: Final = RESERVE_BYTES * 3 // 4
 """Free space needed before a full disk stops counting as full."""
 _FREE_BYTES_MIN: Final = {
@@ -148,6 +167,8 @@ def open_store(
     lock = _lock(directory)
     rows: DiskRows | None = None
     try:
+        if (directory / _MOVING).exists():
+            _move_aside(directory)
         boot = _boot(boot_id)
         has_lost = False
         try:
@@ -173,27 +194,62 @@ def open_store(
 
 
 def set_aside(directory: Path) -> Path:
-    """Rename a data directory that must no longer be used to ``<name>.old<N>``, and return the new path."""
-    for number in range(1, 1_000):
-        other = directory.with_name(f"{directory.name}.old{number}")
-        if not other.exists():
-            directory.rename(other)
-            sync_directory(directory.parent)
-            return other
-    raise StorageError(f"{directory.parent} has too many old data directories: remove some")
+    """Move a replica's data to the subdirectory ``old<N>`` of its directory, and return that.
+
+    Raises StorageError, also if a process has the store open.
+    """
+    lock = _lock(directory)
+    try:
+        return _move_aside(directory)
+    finally:
+        os.close(lock)
+
+
+def advice_on_old_data(aside: Path) -> str:
+    """Say when to remove data that was set aside.  The rebuilt data will need about as much space."""
+    needed = sum(path.lstat().st_blocks * 512 for path in aside.rglob("*"))
+    if shutil.disk_usage(aside).free < needed:
+        return "move that to another disk now, because this one may be too small for it and the rebuilt data"
+    return "remove that when the server is ready again"
+
+
+def _move_aside(directory: Path) -> Path:
+    """Begin or resume setting the data aside.  The caller holds the lock."""
+    moving, names = directory / _MOVING, (directory / f"old{number}" for number in range(1, 1_000))
+    if (aside := next((name for name in names if not os.path.lexists(name)), None)) is None:
+        raise StorageError(f"{directory} has too many old data directories: remove some")
+    try:
+        make_folder(moving)
+        sync_directory(directory)
+        for name in _DATA:
+            with contextlib.suppress(FileNotFoundError):
+                (directory / name).rename(moving / name)
+        sync_directory(moving)
+        sync_directory(directory)
+        moving.rename(aside)
+        sync_directory(directory)
+    except OSError as error:
+        raise StorageError(
+            f"cannot set the data in {directory} aside ({error.strerror}): free space there, or repair or replace "
+            "the disk, and try again"
+        ) from error
+    return aside
 
 
 def _has_set_aside_data(directory: Path) -> bool:
-    return any(directory.parent.glob(f"{directory.name}.old*"))
+    return any(directory.glob("old[0-9]*")) or any(directory.parent.glob(f"{directory.name}.old*"))
 
 
 def _lock(directory: Path) -> int:
     lock = -1
     try:
+        require_link_target(directory)
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         sync_directory(directory.parent)  # Otherwise a power cut could lose the new directory with everything in it.
         lock = os.open(directory / "owner.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        with contextlib.suppress(OSError):
+            give_to_owner(directory / "owner.lock")  # Root may set aside the data of a server that is not root.
     except OSError as error:
         if lock >= 0:
             os.close(lock)

@@ -232,7 +232,7 @@ def test_a_server_is_replaced_by_one_elsewhere(six: Cluster, tmp_path: Path) -> 
     done("server", "replace", six.directory, "2", "--address", with_other_port)
     assert processes.replica_pid(six, 2) is None
     assert not six.data_directory(2).exists()
-    assert (six.server_directory(2) / "data.before-2").is_dir()
+    assert (six.server_directory(2) / "data/old1").is_dir()
     archive = bundle_of(six, tmp_path / "two.tar", "--server", "2")
     shutil.rmtree(six.server_directory(2))
     elsewhere = unpacked(archive, tmp_path / "elsewhere")

@@ -179,12 +179,3 @@ def test_wherever_a_change_is_cut_short_the_cluster_is_as_before_or_after(
         pytest.fail("it has no end")
     assert versions == sorted(versions)
     assert set(versions) == {1, 2}
-
-
-def test_what_a_replaced_server_had_stored_is_set_aside(copy: Cluster) -> None:
-    assert config_updates.set_data_aside(copy, 2) is None
-    copy.data_directory(2).mkdir()
-    aside = config_updates.set_data_aside(copy, 2)
-    assert aside is not None
-    assert aside.is_dir()
-    assert not copy.data_directory(2).exists()

@@ -1,18 +1,22 @@
 """Who may open a data directory, and when what lies in it is not to be trusted."""
 
 import errno
+import hashlib
 import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Callable
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
-from qunfs.protocol.model.errors import StorageError
+from qunfs.protocol.model.errors import LocalError, StorageError
 from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, method
 from qunfs.protocol.replica.startup import HAS_PAST, Outdated
 from qunfs.protocol.store.versions import VersionStore
+from qunfs.server.disk_rows import DiskRows
 from qunfs.server.store import ReplicaStore, open_store, set_aside
 from tests.support.records import barrier_at, history_of, timestamp
 
@@ -222,6 +226,116 @@ def test_data_that_was_set_aside_is_a_past(tmp_path: Path) -> None:
     assert not _has_past(tmp_path / "data", b"")
     set_aside(tmp_path / "data")
     assert _has_past(tmp_path / "data", b"")
+
+
+def test_data_that_an_earlier_release_set_aside_is_a_past(tmp_path: Path) -> None:
+    (tmp_path / "data.old1").mkdir()
+    assert _has_past(tmp_path / "data", b"")
+
+
+def _used(data: Path) -> dict[str, bytes]:
+    """Leave a killed server's data, with registers and with an update that only the log has.  Return its files."""
+    store = open_store(data, GENESIS)
+    fill(store)
+    store.commit()
+    store.close(clean=False)
+    DiskRows(data / "registers", "sync", journal_bytes=8192).close()
+    return {name: content for name, content in _files(data).items() if name != "owner.lock"}
+
+
+def _files(directory: Path) -> dict[str, bytes]:
+    return {str(path.relative_to(directory)): _digest(path) for path in directory.rglob("*") if path.is_file()}
+
+
+def _digest(path: Path) -> bytes:
+    with path.open("rb") as file:
+        return hashlib.sha256(file.read(1 << 16)).digest()
+
+
+@pytest.mark.quick
+def test_setting_aside_keeps_the_link_and_whatever_else_is_on_the_disk(tmp_path: Path) -> None:
+    disk, data = tmp_path / "disk", tmp_path / "data"
+    for name in ("lost+found", "blocks"):
+        (disk / name).mkdir(parents=True)
+    data.symlink_to(disk)
+    for name in ("old1", "old2"):
+        files = {path: digest for path, digest in _used(data).items() if not path.startswith("old1/")}
+        assert set_aside(data) == data / name
+        assert _files(disk / name) == files
+    assert data.is_symlink()
+    assert sorted(os.listdir(disk)) == ["blocks", "lost+found", "old1", "old2", "owner.lock"]
+
+
+def test_open_data_is_not_set_aside(tmp_path: Path) -> None:
+    with closing(open_store(tmp_path, GENESIS)):
+        before = os.listdir(tmp_path)
+        with pytest.raises(StorageError, match="in use"):
+            set_aside(tmp_path)
+        assert os.listdir(tmp_path) == before
+
+
+@pytest.mark.parametrize("act", [set_aside, lambda data: open_store(data, GENESIS)])
+def test_a_link_to_a_missing_disk_is_refused_and_nothing_is_created(
+    tmp_path: Path, act: Callable[[Path], object]
+) -> None:
+    (tmp_path / "data").symlink_to(tmp_path / "disk")
+    with pytest.raises(LocalError, match="mount its disk"):
+        act(tmp_path / "data")
+    assert os.listdir(tmp_path) == ["data"]
+
+
+class _Crash(BaseException):
+    """The end of the process."""
+
+
+def _set_aside_in_steps(data: Path, steps_max: int) -> list[str]:
+    """Set data aside, but crash after so many changes and flushes of directories.  Return the steps taken."""
+    steps: list[str] = []
+
+    def counted(call: str) -> Callable[..., None]:
+        real = getattr(os, call)
+
+        def step(what: Path | int, *more: object) -> None:
+            if len(steps) == steps_max:
+                raise _Crash
+            real(what, *more)
+            steps.append(
+                f"{call} {(Path(f'/proc/self/fd/{what}').resolve() if call == 'fsync' else Path(str(what))).name}"
+            )
+
+        return step
+
+    with pytest.MonkeyPatch.context() as patch, suppress(_Crash):
+        for call in ("mkdir", "rename", "fsync"):
+            patch.setattr(os, call, counted(call))
+        set_aside(data)
+    return steps
+
+
+@pytest.mark.parametrize("resumed_by", ["start", "command"])
+def test_setting_aside_survives_a_crash_at_each_step(tmp_path: Path, resumed_by: str) -> None:
+    _used(tmp_path / "data")
+    steps = _set_aside_in_steps(tmp_path / "data", -1)
+    for taken in range(len(steps)):
+        files = _used(data := tmp_path / str(taken) / "data")
+        _set_aside_in_steps(data, taken)
+        if resumed_by == "command":
+            set_aside(data)
+        elif "mkdir old.part" not in steps[:taken]:
+            with closing(open_store(data, GENESIS)) as store:
+                assert store.history(7) == HISTORY
+            continue
+        assert _has_past(data, b""), steps[:taken]
+        assert _files(data / "old1") == files
+        assert not (data / "old.part").exists()
+        assert not (data / "registers").exists()
+
+
+def test_a_power_cut_cannot_reorder_the_steps_of_setting_aside(tmp_path: Path) -> None:
+    _used(tmp_path / "data")
+    steps = _set_aside_in_steps(tmp_path / "data", -1)
+    assert steps[1:4] == ["mkdir old.part", "fsync data", "rename data.mdb"]
+    assert steps[-4:] == ["fsync old.part", "fsync data", "rename old.part", "fsync data"]
 
 
 @pytest.mark.quick

@@ -151,5 +151,5 @@ def test_more_lost_disks_than_the_cluster_stands_are_refused(tmp_path: Path) -> 
         done("up", made.directory, "--durability", "async")
         done("rebuild", made.directory, "--server", "1")
         done("rebuild", made.directory, "--server", "2", "--from-nothing", "--durability", "async")
-        assert (made.server_directory(2) / "data.old1").is_dir()
+        assert (made.server_directory(2) / "data/old1").is_dir()
         assert (mountpoint / "f").read_text() == "kept"

@@ -18,7 +18,7 @@ def test_the_data_is_set_aside_at_a_reload_and_at_a_start() -> None:
 
         made = config_updates.rotate_server(made.directory, 0, None, anew=True)
         reloading.reload(made, 0)
-        eventually((made.server_directory(0) / "data.old1").exists)
+        eventually((made.server_directory(0) / "data/old1").exists)
         pid = eventually(lambda: ask(made, None)[0])["pid"]
         assert reloading.read_reload_report(made, 0, pid) == reloading.ReloadReport(pid, 1, 2), (
             "a slow reload would wait for ever"
@@ -27,4 +27,4 @@ def test_the_data_is_set_aside_at_a_reload_and_at_a_start() -> None:
         processes.stop(made, [0])
         made = config_updates.rotate_server(made.directory, 0, None, anew=True)
         processes.start_and_wait(made, [0], ["--durability", "async"])
-        assert (made.server_directory(0) / "data.old2").exists()
+        assert (made.server_directory(0) / "data/old2").exists()

@@ -72,12 +72,12 @@ def test_from_a_bundle(made: Cluster, tmp_path: Path, old_data: bool) -> None:
     done("server", "replace", made.directory, "5")
     there = load(unpacked(bundle_of(made, tmp_path / "five.tar", "--server", "5"), tmp_path / "there"))
     if old_data:
-        (made.server_directory(5) / "data.before-2").rename(there.data_directory(5))
+        (made.server_directory(5) / "data/old1").rename(there.data_directory(5))
     shutil.rmtree(made.server_directory(5))
     try:
         processes.start_and_wait(there, [5])
         eventually(lambda: _has_learnt(made))
-        assert (there.server_directory(5) / "data.old1").exists() is old_data
+        assert (there.server_directory(5) / "data/old1").exists() is old_data
     finally:
         processes.stop(there, [5])
 
@@ -93,6 +93,6 @@ def test_when_it_gets_the_bundle_while_it_runs(made: Cluster, tmp_path: Path) ->
         subprocess.run(["tar", "-xf", archive, "-C", there.directory], check=True)
         done("reload", there.directory)
         eventually(lambda: _has_learnt(made))
-        assert (there.server_directory(5) / "data.old1").exists()
+        assert (there.server_directory(5) / "data/old1").exists()
     finally:
         processes.stop(there, [5])
