@@ -2,12 +2,14 @@
 
 import contextlib
 import fcntl
+import hashlib
 import os
 import socket
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
 
+from qunfs.base.paths import require_link_target
 from qunfs.base.system_errors import explained, process_remedy
 from qunfs.block_server import folder, index, priority
 from qunfs.block_server.request_handler import RequestHandler
@@ -44,6 +46,10 @@ def run(
         priority.lower_process()
         while not priority.lower_session():
             service.step()
+        while not store.usage().blocks:  # While it is empty, it hides nothing if a late disk is mounted over it.
+            service.step()
+        with contextlib.suppress(OSError):
+            cluster.blocks_marker(server).write_bytes(_fingerprint(directory))
         while True:
             service.step()
     except sqlite3.DatabaseError as error:
@@ -71,11 +77,19 @@ def _open(cluster: Cluster, server: int, durable: bool) -> BlockStore:
         store.losses.note(f"{directory} is empty, but this server has had blocks")
     with contextlib.suppress(OSError):
         marker.touch()
+        if not is_new and marker.read_bytes() not in (b"", _fingerprint(directory)):
+            store.losses.note(f"{directory} is not the directory in which this server last stored blocks")
     return store
+
+
+def _fingerprint(directory: Path) -> bytes:
+    """Return a value that identifies a block store: a hash of the random key at the end of its format file."""
+    return hashlib.sha256((directory / folder.FILE_NAME).read_bytes().split()[-1]).hexdigest().encode()
 
 
 def _lock(directory: Path) -> None:
     """Lock the directory for the lifetime of this process, waiting if another block server holds it."""
+    require_link_target(directory)
     with contextlib.suppress(FileExistsError):
         directory.mkdir(mode=0o700)
     opened = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)

@@ -77,6 +77,7 @@ class BlockService:
         """Run one iteration of the event loop: poll, serve each client, and sync if that is due."""
         has_work = any(not connection.backlog() for connection in self._waiting)
         self.reactor.poll(0 if has_work else max(0, min(LOOK_S, self._sync_at - time.monotonic())))
+        self._answerer.store.require_in_place()
         self._reload_cluster()
         spent_s: dict[Peer, float] = {}
         for connection in list(self._waiting):

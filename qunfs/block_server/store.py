@@ -98,6 +98,7 @@ class BlockStore:
         """Map from client number to this server's share of that client's quota."""
         self._directory, self._clock, self._opened_ns = directory, clock, clock()
         self._folder = folder = DataDirectory(directory, identity)
+        self._opened = directory.stat()
         missing = [name for name in _DATABASES if folder.lacks(name)]
         self._log = Log(directory, folder.secret, durable)
         self._index = self._retry_without_ballast(lambda: Index(directory))
@@ -183,6 +184,12 @@ class BlockStore:
         """Return whether a block is stored, without reading its data."""
         entry = self._find(name)
         return entry is not None and self._is_here(entry)
+
+    def require_in_place(self) -> None:
+        """Raise StorageError if the path now leads to another directory, whose segments a PUT would overwrite."""
+        with contextlib.suppress(OSError):
+            if not os.path.samestat(self._opened, self._directory.stat()):
+                raise StorageError(f"{self._directory} was replaced, as when a disk is mounted, and will be reopened")
 
     def condition(self) -> StoreHealth:
         """Check for deleted or truncated files, and return the server's health report."""

@@ -14,7 +14,7 @@ import trio
 from qunfs import cluster
 from qunfs.adversary.lying_blocks import lying
 from qunfs.bench.system import processes_of
-from qunfs.block_server import priority
+from qunfs.block_server import priority, process
 from qunfs.block_server.supervisor import block_pid, require_running
 from qunfs.blocks import dispatcher
 from qunfs.blocks.client import BlockClient
@@ -22,11 +22,12 @@ from qunfs.blocks.messages import GET
 from qunfs.blocks.names import SEALED_BYTES_MAX
 from qunfs.cluster import config_updates, keys
 from qunfs.cluster.file import text_of
+from qunfs.health.collect import block_servers
 from qunfs.host import processes
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import OperationGivenUp
 from tests.support.block_samples import blocks_of
-from tests.support.clusters import temporary_replicas
+from tests.support.clusters import started, temporary_replicas
 from tests.support.cuts import deafen
 from tests.support.programs import qunfs, until
 
@@ -193,6 +194,39 @@ async def test_who_waits_is_told_why_and_can_be_given_up(tmp_path):
         nursery.start_soon(give_up, trio.lowlevel.current_task())
         with pytest.raises(OperationGivenUp):
             await client.put(blocks_of(0, 1))
+
+
+async def test_a_late_disk_is_not_overwritten_and_the_blocks_that_it_hides_are_a_loss(tmp_path):
+    def point_at(name):
+        (tmp_path / name).mkdir(exist_ok=True)
+        (tmp_path / "link").symlink_to(tmp_path / name)
+        (tmp_path / "link").replace(made.blocks_directory(0))
+
+    async def switch_to(name):
+        before = block_pid(made, 0)
+        point_at(name)
+        await until(lambda: block_pid(made, 0) not in (None, before))
+        return block_servers(made, made.client_tls(None))[0].losses
+
+    made = cluster.create(tmp_path / "c", b=0, contents="replicated")
+    early, late = blocks_of("early", 3), blocks_of("late", 3)
+    point_at("disk")
+    with started(made, [0]):
+        async with client_of(made.directory) as client:
+            await client.put(early)
+            assert (await switch_to("below"), await switch_to("disk")) == (1, 0)
+            await switch_to("below")
+            await client.put(late)
+            assert await switch_to("disk") == 1
+            assert list(map(bytes, await client.get(list(early)))) == list(early.values())
+
+
+def test_a_link_to_a_missing_disk_is_reported(tmp_path, caplog):
+    made = cluster.create(tmp_path / "c", b=0, contents="replicated")
+    made.blocks_directory(0).symlink_to(tmp_path / "disk")
+    assert process.run(made, 0, durable=False) == 1
+    assert "mount its disk" in caplog.text
+    assert (os.listdir(tmp_path), made.blocks_marker(0).exists()) == (["c"], False)
 
 
 def test_a_block_server_comes_and_goes_with_its_replica():
