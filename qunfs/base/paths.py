@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import os
+import shutil
 import stat
 from collections.abc import Iterator
 from pathlib import Path
@@ -72,6 +73,12 @@ def make_folder(path: Path) -> None:
         path.mkdir(parents=True, exist_ok=True)
         with contextlib.suppress(OSError):
             give_to_owner(path)
+
+
+def remove_unless_mounted(folder: Path) -> None:
+    """Try to delete a directory, unless it or an entry is a mount point.  That disk may hold other data."""
+    if not any(map(os.path.ismount, (folder, *folder.glob("*")))):
+        shutil.rmtree(folder, ignore_errors=True)
 
 
 @contextlib.contextmanager

@@ -274,6 +274,8 @@ def _report_end(before: "Cluster", ended: "Cluster", run: "ResizeRun") -> None:
             say(f"snapshots may lack blocks, so keep {folders}, and run: qunfs contents scrub {where} --quick")
         else:
             say(f"nothing needs the old servers any more: you may remove {folders} in the cluster's directory")
+        if _has_other_disks(old):
+            say("before you remove anything on the old disks, check that no new server's directory links into it")
         if systemd_units.are_installed(ended) and systemd_units.shares_machine(new):
             _restart_under_usual_units(ended, run.client)
             if _has_other_disks(old):

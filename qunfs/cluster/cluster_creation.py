@@ -157,7 +157,7 @@ def _new_directory(directory: Path) -> Iterator[None]:
         raise LocalError(f"{directory}: already holds a cluster; choose another directory, or remove this one first")
     try:
         directory.mkdir(parents=True, exist_ok=True)
-        if any(entry.name != WAITING for entry in directory.iterdir()):
+        if any(entry.name not in (WAITING, "lost+found") for entry in directory.iterdir()):
             raise LocalError(f"{directory}: not empty; choose a new or empty directory")
         try:
             yield

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from qunfs.base.paths import give_to_owner, sync_directory
+from qunfs.base.paths import give_to_owner, remove_unless_mounted, sync_directory
 from qunfs.cluster import fork_check
 from qunfs.cluster.cards import Card
 from qunfs.cluster.cluster_creation import check_cards, check_servers, common_name, free_addresses
@@ -101,10 +101,10 @@ def _new_key(cluster: Cluster, index: int, name: str) -> bytes:
 
 def _make_empty_directory(folder: Path) -> Path:
     """Create an empty private directory, deleting any leftover of a command that failed to write cluster.toml."""
-    shutil.rmtree(folder, ignore_errors=True)
+    remove_unless_mounted(folder)
     if not folder.parent.exists():
         folder.parent.mkdir(mode=0o755)
         give_to_owner(folder.parent)
-    folder.mkdir(mode=0o700)
+    folder.mkdir(mode=0o700, exist_ok=True)
     give_to_owner(folder)
     return folder
