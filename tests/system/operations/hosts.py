@@ -28,6 +28,7 @@ from tests.support.programs import eventually
 
 _PACKAGES = f"lib/python{sysconfig.get_python_version()}/site-packages"
 _BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
+_MAKE_DISKS = "mkdir a b; mkfs.ext4 -q ../image 512m; mount -n -o loop ../image a; mount -n -t tmpfs -o mode=755 b b"
 
 
 class Hosts:
@@ -58,11 +59,15 @@ class Hosts:
                 (outside / _PACKAGES / part).mkdir(parents=True)
                 self._binds[f"{inside}/{_PACKAGES}/{part}"] = (source / part).resolve()
 
-    def boot(self, addresses: dict[str, str], release: str = "new") -> None:
+    def boot(self, addresses: dict[str, str], release: str = "new", with_disks: bool = False) -> None:
+        """Boot hosts.  ``with_disks`` gives each two that outlast reboots, in /var/disks/a and b."""
         binds = [f"--bind-ro={source}:{target}" for target, source in self._binds.items()]
         for host, address in addresses.items():
             self._site.add(host, address)
-            command, console = shlex.join(["boot", host, str(self._cgroup), *binds]), self._console(host)
+            disks = f"/run/machines/{host}/disks"
+            self._site.run(host, f"mkdir {disks}; cd {disks}; {_MAKE_DISKS if with_disks else ''}")
+            command = shlex.join(["boot", host, str(self._cgroup), f"--bind={disks}:/var/disks", *binds])
+            console = self._console(host)
             background = f"({command} || true; echo THE HOST HAS ENDED) >{shlex.quote(str(console))} 2>&1 &"
             console.touch()
             self._site.run(host, f"mkdir -p /run/shells; {background}")

@@ -17,6 +17,7 @@ from tests.system.operations.hosts import Hosts
 pytestmark = [pytest.mark.long, needs("git", "curl", "setfacl")]
 
 DIR = "/srv/qunfs"
+DISK = "/mnt/disk"
 EXAMPLE = re.compile(r"^(admin|server\d)# (.*\n(?:> .*\n)*)((?:(?!```|admin# |server\d# ).*\n)*)", re.MULTILINE)
 """Matches the host, the command with its further lines, and the output."""
 VARYING = re.compile(r'\d (bytes|[kMGT]i?B)|filesystem="\w+"|time-out|unreachable')
@@ -90,6 +91,34 @@ class Drill:
         self.admin(f"echo '{WORKLOAD}' >/etc/systemd/system/workload.service; touch /var/workload.rounds")
         self.admin("mkdir -p /mnt/qunfs /mnt/check; systemctl daemon-reload; systemctl enable --now workload")
 
+    def move_to_disks(self, host: str, server: int, linked: bool) -> None:
+        """Make a server's ``data`` and ``blocks`` mount points, or links into one disk, as the guide describes."""
+        own = self.hosts.run(host, f"ls -d {DIR}/servers/*{server}").strip()
+        mounts = {"a": DISK} if linked else {"a": f"{own}/data", "b": f"{own}/blocks"}
+        fstab = "".join(f"/var/disks/{disk} {path} none bind 0 0\n" for disk, path in mounts.items())
+        if linked:
+            move = f"mv data blocks /var/disks/a; mkdir {DISK}; ln -s {DISK}/{{data,blocks}} ."
+        else:
+            move = "mv data/* /var/disks/a; mv blocks/* /var/disks/b"
+        self.hosts.run(
+            host,
+            f"systemctl stop qunfs-server@{server}; cd {own}; {move}; printf '{fstab}' >/etc/fstab; "
+            f"chown -h qunfs: * /var/disks/*; qunfs deploy systemd {DIR} -o /etc/systemd/system --force; "
+            f"systemctl daemon-reload; systemctl start qunfs-server@{server}; findmnt {mounts['a']}",
+        )
+        self.hosts.await_check("admin", DIR, 0)
+
+    def boot_with_late_disks(self, *late: str) -> str:
+        """Reboot all servers, some before their disks are mounted.  Return what the check has said meanwhile."""
+        for host in late:
+            self.hosts.run(host, "mv /etc/fstab /etc/fstab.late")  # or systemd would wait for the disks
+        self.hosts.reboot(*self.units.keys() - {"admin"})
+        self.hosts.await_check("admin", DIR, 2)
+        told = self.hosts.attempt("admin", f"qunfs status {DIR} --json").stdout
+        for host in late:
+            self.hosts.run(host, "mv /etc/fstab.late /etc/fstab; mount -a; systemctl daemon-reload")
+        return told
+
     def upgrade(self) -> None:
         renew_units, restart = block_with("upgrade.md", "--restart").splitlines()
         for host in self.units:
@@ -122,7 +151,11 @@ class Drill:
         staying = [f"server{number}" for number in (0, 1, 2, 4, 6)]
         addresses = ",".join(f"10.0.0.1{number}:9200" for number in (0, 1, 2, 4, 6, 7))
         assert exits_in(self.admin(f"qunfs resize {DIR} --servers {addresses} || echo exit $?")) == ["exit 3"]
-        start = f"tar -xC {DIR} && qunfs reload {DIR} && qunfs up {DIR}"
+        reuse_disks = (
+            f"cd {DIR}/servers; for kind in data blocks; do new=$(realpath ?/$kind)/new; "
+            "install -d -o qunfs $new; ln -s $new $(echo *.*)/$kind; done"
+        )
+        start = f"tar -xC {DIR}; {reuse_disks}; qunfs reload {DIR} && qunfs up {DIR}"
         for server, host in enumerate(staying):
             self.admin(f"qunfs bundle {DIR} --new-server {server} -o - | ssh {host} '{start}'")
         self.admin(f"qunfs bundle {DIR} --new-server 5 -o - | ssh server7 '{SET_UP_FROM_BUNDLE} qunfs-server@5'")
@@ -184,7 +217,9 @@ class Drill:
         for host, servers in self.units.items():
             wanted = [f"qunfs-server@{server}" for server in servers]
             eventually(lambda host=host: self.hosts.servers(host), wanted.__eq__)
-            assert self.hosts.run(host, f"find {DIR}/servers -ignore_readdir_race ! -user qunfs") == ""
+            assert (
+                self.hosts.run(host, f"find {DIR}/servers -ignore_readdir_race ! -user qunfs ! -name lost+found") == ""
+            )
         self.admin("systemctl is-active qunfs-upkeep")
         self.verify_data()
 
@@ -271,12 +306,13 @@ def test_on_one_host(drill: Drill) -> None:
 
 
 def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
-    hosts.boot({f"server{server}": f"10.0.0.1{server}" for server in range(6)}, "old")
+    hosts.boot({f"server{server}": f"10.0.0.1{server}" for server in range(6)}, "old", with_disks=True)
     drill.follow("deploying.md", "Bundles")
     drill.follow("deploying.md", "The first client")
     drill.units = {f"server{server}": [server] for server in range(6)}
     for host, (server,) in drill.units.items():
         assert hosts.run(host, f"cd {DIR}; ls */*/key.pem") == f"servers/{server}/key.pem\n"
+        drill.move_to_disks(host, server, linked=server % 2 == 0)
     drill.admin("qunfs umount /mnt/qunfs")
     drill.start_workload()
     drill.verify()
@@ -287,23 +323,30 @@ def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
     drill.upgrade()
     drill.verify()
 
+    drill.boot_with_late_disks("server1", "server3")
+    drill.verify()
+
     drill.follow("monitoring.md")
-    told = drill.follow("operations.md", "A server does not answer")
+    told = drill.follow("recovery.md", "A server does not answer")
     assert exits_in(told) == ["exit 1", "exit 2"]
     assert "replica 3: refused" in told
     assert "replica 4: " in told
     drill.verify()
 
-    told = drill.follow("operations.md", "A lost disk")
+    told = drill.follow("recovery.md", "A lost disk")
     assert "server 3 is ready" in told
     assert "0 with too few copies; 0 files lost" in told
     drill.verify()
     drill.verify_without("server0", 0)
 
-    hosts.boot({"server6": "10.0.0.16", "server7": "10.0.0.17"})
+    assert "data/old1" in drill.follow("recovery.md", "Damaged data")
+    drill.verify()
+
+    hosts.boot({"server6": "10.0.0.16", "server7": "10.0.0.17"}, with_disks=True)
     drill.replace_with_bundle()
     hosts.run("server3", "systemctl disable --now qunfs-server@3")
     drill.units["server6"] = drill.units.pop("server3")
+    drill.move_to_disks("server6", 3, linked=True)
     drill.verify()
     drill.verify_without("server0", 0)
 
@@ -313,6 +356,7 @@ def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
     drill.restore_volume()
     drill.resize_with_bundles()
     drill.units |= {"server4": [3], "server5": [], "server6": [4], "server7": [5]}
+    drill.move_to_disks("server7", 5, linked=False)
     drill.verify()
     drill.end_sharing()
 
