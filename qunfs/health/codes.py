@@ -38,11 +38,19 @@ class Code(Enum):
     NO_SPACE = CRITICAL, NONE, "nothing can be created until there is free space; removing still works"
     BLOCKS_UNWRITABLE = CRITICAL, NONE, "start more block servers, or free space on them"
     RESIZE_PAUSED = CRITICAL, NONE, "if qunfs resize has exited, rerun or --cancel it on its machine: qunfs resize DIR"
+    TOO_FEW_DISKS = WARNING, NONE, "bring back their disks; if those are gone for good: qunfs dump DIR FILE --salvage"
+    DATA_MISSING = WARNING, VOTES | METADATA, "restart it with its own disk; to rebuild it instead, start all others"
     REPLICA_DOWN = WARNING, VOTES | METADATA, "check the network, and its log"
     REPLICA_STARTING = WARNING, VOTES, "start the other servers, or repair its links"
     REPLICA_REBUILDING = WARNING, VOTES | METADATA, "wait for it: qunfs rebuild DIR --server I"
     START_UNACKNOWLEDGED = WARNING, VOTES, "repair its links, and do not restore its disk meanwhile"
     DISK_FULL = WARNING, VOTES, "free space on its disk"
+    DISK_SPACE_LOW = WARNING, NONE, "free space on its disk before it is full"
+    DATA_DELETED = (
+        WARNING,
+        METADATA,
+        "restart no server before qunfs dump DIR FILE has run; then: qunfs rebuild DIR --server I --from-nothing",
+    )
     DATA_DAMAGED = WARNING, METADATA, "check its disk, then run: qunfs rebuild DIR --server I --from-nothing"
     CLOCK_WRONG = WARNING, VOTES, "set its clock"
     LINK_BROKEN = WARNING, VOTES, "check the network between them, and their logs, before you stop a server"

@@ -29,6 +29,9 @@ _LIES: Final = (Ground.WRONG_BLOCK.value, Ground.MALFORMED.value)
 _GROWTH_MIN: Final = 1 << 20
 _GROWTH_MARGIN: Final = 4
 """A client is named once its metadata would not fit this often into the free space.  It takes more space on disk."""
+_SNAPSHOT_SHARE: Final = 0.05
+"""Share of a block server's disk that snapshots alone must hold to be blamed.  Dropping them cannot be undone."""
+_CANNOT_FINISH: Final = "it cannot finish; stop the servers, and run: qunfs dump DIR FILE --salvage"
 _UNACKNOWLEDGED: Final = "serves, but too few others have noted how recent its data is"
 
 
@@ -83,7 +86,8 @@ def verdict(view: ClusterView) -> Verdict:
 
 def _line(one: Problem) -> str:
     """Format a problem for ``status --check``.  Scripts match the lines about one server, so most get no remedy."""
-    return f"{one.summary}; {one.remedy}" if one.server is None or one.code is Code.BLOCKS_LOST else one.summary
+    has_remedy = one.server is None or one.code in (Code.BLOCKS_LOST, Code.DATA_MISSING, Code.DATA_DELETED)
+    return f"{one.summary}; {one.remedy}" if has_remedy else one.summary
 
 
 def date(seconds: float) -> str:
@@ -139,6 +143,14 @@ def _silent(code: Code, noun: str, server: int, reason: str | None, view: Cluste
 def _of_replicas(view: ClusterView) -> Iterator[Problem]:
     status = view.status
     latest, forks, clocks = replicas.newest(status), replicas.forked(status), replicas.skewed_clocks(status)
+    if stuck := replicas.beyond_rebuilding(status):
+        text = f"too few servers have their data to rebuild {named('server', stuck)}"
+        yield Problem(Code.TOO_FEW_DISKS, None, text)
+    for server, replica in status.replicas.items():
+        if replica.lacks_data:
+            what = "is empty" if replica.lacks_data == "empty" else "has an older copy"
+            remedy = "mount its own disk there, and restart it" if stuck else ""
+            yield Problem(Code.DATA_MISSING, server, f"replica {server}: its data directory {what}", remedy=remedy)
     for server in status.silent():
         yield _silent(Code.REPLICA_DOWN, "replica", server, status.why.get(server), view)
     for server, replica in status.replicas.items():
@@ -152,16 +164,19 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
         rules = {
             "clock": (Code.CLOCK_WRONG, server in status.wrong_clocks, clocks.get(server, "")),
             "is learning its data from the others": (Code.REPLICA_REBUILDING, replica.is_rebuilding, progress),
-            replicas.STARTING: (Code.REPLICA_STARTING, replica.is_starting, ""),
+            replicas.STARTING: (Code.REPLICA_STARTING, replica.is_starting and not replica.lacks_data, ""),
             _UNACKNOWLEDGED: (Code.START_UNACKNOWLEDGED, replica.is_unnoted, ""),
             "disk full": (Code.DISK_FULL, replica.is_full, ""),
+            "disk nearly full": (Code.DISK_SPACE_LOW, replica.is_nearly_full and not replica.is_full, ""),
+            "its files were deleted while it runs": (Code.DATA_DELETED, replica.has_deleted_files, ""),
             "has damaged data": (Code.DATA_DAMAGED, damaged > 0, damage),
             "goes by an older cluster.toml": (Code.CONFIG_OUTDATED, version < latest, outdated),
             "goes by a fork of this machine's cluster.toml": (Code.CONFIG_FORKED, server in forks, ""),
         }
         for text, (code, applies, detail) in rules.items():
             if applies:
-                yield Problem(code, server, f"{name}: {text}", detail)
+                is_stuck = code is Code.REPLICA_REBUILDING and server in stuck
+                yield Problem(code, server, f"{name}: {text}", detail, _CANNOT_FINISH if is_stuck else "")
     yield from (Problem(Code.CLOCK_SKEWED, who, text) for who, text in clocks.items() if who not in status.wrong_clocks)
     liars = {suspect["server"] for suspect in replicas.suspects(status, view.mounts) if suspect["proof"]}
     for server in sorted(liars.union(view.probe.liars if view.probe else ())):
@@ -246,8 +261,14 @@ def _of_block_servers(view: ClusterView) -> Iterator[Problem]:
     usages = [state.usage for state in view.blocks.values() if state.usage]
     if shortage_of(view.cluster, usages).disks or any(state.is_full for state in view.blocks.values()):
         yield Problem(Code.BLOCK_SPACE_LOW, None, "block servers are short of room")
-        if view.snapshots():
+        smallest = min((usage.total for usage in usages), default=0)
+        if _held_by_snapshots(view) / view.cluster.n > _SNAPSHOT_SHARE * smallest:
             yield Problem(Code.SNAPSHOTS_HOLD_SPACE, None, "snapshots hold removed files")
+
+
+def _held_by_snapshots(view: ClusterView) -> int:
+    """Return the bytes on all block servers together that only snapshots hold, as the last gc has measured them."""
+    return view.records.gc["bytes"] if view.records.gc and view.snapshots() else 0
 
 
 def _of_quotas(view: ClusterView) -> Iterator[Problem]:
@@ -257,7 +278,7 @@ def _of_quotas(view: ClusterView) -> Iterator[Problem]:
     blocks that only snapshots retain exceed half the quota.
     """
     cluster, usages = view.cluster, [one.usage for one in view.blocks.values() if one.usage]
-    pinned = view.records.gc["bytes"] / copies(cluster.quorums) if view.records.gc and view.snapshots() else 0
+    pinned = _held_by_snapshots(view) / copies(cluster.quorums)
     for client in cluster.clients:
         share = share_of(cluster.quorums, quota := client.quota_bytes or 0)
         has_garbage = sum(usage.bytes - sum(usage.clients.values()) >= share for usage in usages) > cluster.b

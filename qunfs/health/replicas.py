@@ -157,8 +157,17 @@ def what_is_missing(status: ClusterStatus) -> str | None:
     return f"{waiting}, such as {', '.join(map(str, quorums.completion(usable)))}"
 
 
+def beyond_rebuilding(status: ClusterStatus) -> list[int]:
+    """Return the replicas that lack their data if the rest are too few to rebuild them, or else an empty list."""
+    lacking = status.those(lambda one: one.lacks_data or one.is_rebuilding)
+    rest = mask_of([server for server in range(status.cluster.n) if server not in lacking])
+    return lacking if status.cluster.quorums.lacking(rest) else []
+
+
 def progress(server: int, status: ReplicaStatus) -> str:
     """Return a progress line for a replica that is starting or rebuilding."""
+    if status.lacks_data:
+        return f"server {server} lacks its data, and too few others have theirs to rebuild it: see qunfs status"
     if status.is_starting:
         return f"server {server} {STARTING}"
     done, part, size = map(status.count, ("objects_learnt", "learnt_part", "synced_bytes"))

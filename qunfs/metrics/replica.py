@@ -24,6 +24,7 @@ _REPLICA: Final[endpoint.Table] = {
     "strangers_refused_total": ("strangers_refused", "Connections refused for lack of a key of the cluster."),
     "connections": ("connections", "Open connections."),
     "damaged_objects": ("damaged_objects", "Objects whose stored data is damaged."),
+    "files_deleted": ("files_deleted", "1 if its database or log was deleted while it runs."),
     "live_objects": ("live_objects", "Files, directories and other objects that exist."),
     "dead_objects": ("dead_objects", "Removed objects that are not yet tombstones."),
     "tombstones": ("tombstones", "Removed objects of which only the id is kept."),
@@ -85,6 +86,8 @@ class ReplicaMetrics:
         reached = {peer: peer not in status.unreached for peer in range(cluster.n) if peer != self._server}
         yield make.by("peer", "reaches", "1 if it is connected to the other replica.", reached)
         yield make.one("disk_full", "1 while the replica has no disk space for new objects.", status.is_full)
+        yield make.one("disk_nearly_full", "1 while its disk has little space left.", status.is_nearly_full)
+        yield make.one("lacks_data", "1 while it waits for its disk, or to be rebuilt.", status.lacks_data is not None)
         yield make.one("clock_seconds", "The time by the replica's clock.", time.time_ns() / 1e9)
         yield make.one("cluster_size", "Replicas in the cluster: n.", cluster.n)
         yield make.one("faults_tolerated", "Replicas that may fail, whichever they are: t.", cluster.t)

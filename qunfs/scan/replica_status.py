@@ -15,6 +15,8 @@ _COUNTS: Final = (*HELD, "uptime_s", "method", "answered", "queries", "barrier",
 _TEXT_MAX: Final = 400
 _TYPES_MAX: Final = 4096
 _RELEASE_MAX: Final = 80
+_FREE_MIN: Final = 16 << 20
+_FREE_AMPLE: Final = 1 << 30
 
 
 class StartupStage(StrEnum):
@@ -41,10 +43,17 @@ class ReplicaStatus:
         self.stage = starting if "stage" in told else StartupStage.READY
         self.is_ready, self.is_rebuilding = self.stage is StartupStage.READY, self.stage is StartupStage.REBUILDING
         self.is_starting = not (self.is_ready or self.is_rebuilding)
+        self.lacks_data = next((why for why in ("empty", "older") if why == told.get("lacks_data")), None)
+        """Why the replica waits for its disk: its data directory is "empty", or an "older" copy.  Otherwise None."""
+        self.has_deleted_files = told.get("files_deleted") is True
+        """True if the replica's database or log was deleted while it runs, so that a restart loses its data."""
         self.is_unnoted = told.get("unnoted") is True
         """True if the replica serves although no quorum has acknowledged its start, and so its data's recency."""
         self.room = next((room for room in Room if room.name.lower() == told.get("room")), Room.ENOUGH)
         self.is_full = self.room is not Room.ENOUGH
+        enough = max(_FREE_MIN, min(self.count("bytes_total") / 10, max(_FREE_AMPLE, self.count("bytes_used"))))
+        self.is_nearly_full = "bytes_free" in self.values and self.count("bytes_free") < enough
+        """True if less than a tenth of the disk is free, unless that is still ample for a database of this size."""
         version, digest = self.values.get("file_version"), self.values.get("file_hash")
         self.file_version = version if type(version) is int and version > 0 else None
         self.file_hash = digest if isinstance(digest, str) else None

@@ -19,16 +19,17 @@ ROOT = Path(__file__).parents[2]
 ALL = "STOP ROTATE REBUILD REPLACE RESIZE JOIN"
 RULES = [
     # The verdict, the actions on server 3 that are refused at t = 1, and the codes.
-    ("DOWN", ALL, "NO_SPACE"),
+    ("DOWN", ALL, "NO_SPACE TOO_FEW_DISKS"),
     ("DOWN", "", "UNAVAILABLE BLOCKS_UNWRITABLE RESIZE_PAUSED"),
     ("DEGRADED", ALL, "REPLICA_DOWN REPLICA_STARTING REPLICA_REBUILDING START_UNACKNOWLEDGED DISK_FULL DATA_DAMAGED"),
+    ("DEGRADED", ALL, "DATA_MISSING DATA_DELETED"),
     ("DEGRADED", ALL, "CLOCK_WRONG LINK_BROKEN BLOCK_SERVER_DOWN BLOCK_SERVER_FAILING"),
     ("DEGRADED", "STOP ROTATE REBUILD REPLACE JOIN", "SERVER_LIES"),
     ("DEGRADED", "STOP ROTATE REBUILD REPLACE RESIZE", "BLOCKS_LOST"),
     ("DEGRADED", "ROTATE REPLACE", "CONFIG_OUTDATED CONFIG_FORKED"),
     ("DEGRADED", "", "BLOCK_DISK_FULL BLOCK_SPACE_LOW SNAPSHOTS_HOLD_SPACE FILES_UNREADABLE SNAPSHOTS_DAMAGED"),
     ("DEGRADED", "", "COPIES_MISSING BLOCK_SERVER_ACCUSED UPKEEP_FAILED UPKEEP_LATE SNAPSHOT_MISSED RESIZE_UNFINISHED"),
-    ("DEGRADED", "", "NAMESPACE_LOST"),
+    ("DEGRADED", "", "NAMESPACE_LOST DISK_SPACE_LOW"),
     ("DEGRADED", "", "SNAPSHOTS_HOLD_QUOTA CLIENT_GROWING"),
     ("UNKNOWN", "ROTATE REBUILD REPLACE RESIZE", "BLOCKS_UNKNOWN"),
     ("UNKNOWN", "", "SCRUB_UNKNOWN NO_CLIENT_KEYS"),
@@ -81,6 +82,41 @@ def test_snapshots_are_not_blamed_for_a_quota_that_they_do_not_hold(made):
         {"records": PublishedRecords(True, gc={"bytes": 9})},
     ):
         assert not problems(view_of(made, **case | change))
+
+
+@pytest.mark.parametrize("gc", [None, {"bytes": 1 << 30}])
+def test_snapshots_are_not_blamed_for_a_disk_that_they_do_not_fill(made, gc):
+    view = view_of(made, **CASES["SNAPSHOTS_HOLD_SPACE"] | {"records": PublishedRecords(True, gc=gc)})
+    assert codes(problems(view)) == ["BLOCK_DISK_FULL", "BLOCK_SPACE_LOW"]
+
+
+@pytest.mark.parametrize(
+    ("free", "used", "total", "is_low"),
+    [(39, 1, 400, True), (41, 1, 400, False), (15, 1, 0, True), (2000, 1, 10**6, False), (2000, 3000, 10**6, True)],
+)
+def test_a_disk_is_nearly_full_by_its_size_and_that_of_the_database(made, free, used, total, is_low):
+    sizes = {"bytes_free": free << 20, "bytes_used": used << 20, "bytes_total": total << 20}
+    assert codes(problems(view_of(made, {0: sizes}))) == ["DISK_SPACE_LOW"] * is_low
+
+
+def test_missing_disks_come_before_the_servers_that_wait_for_them(made):
+    lacking = {"stage": "asking", "lacks_data": "empty"}
+    view = view_of(made, everywhere(stage="asking") | {2: lacking, 3: lacking})
+    found = [(one.code.name, one.server) for one in problems(view)]
+    assert found[1:4] == [("TOO_FEW_DISKS", None), ("DATA_MISSING", 2), ("DATA_MISSING", 3)]
+    assert found[4:] == [("REPLICA_STARTING", server) for server in (0, 1, 4, 5)]
+    assert "servers 2, 3" in verdict(view).problems[0]
+
+
+def test_a_server_that_is_only_down_is_no_reason_to_salvage(made):
+    view = view_of(made, {2: {"stage": "asking", "lacks_data": "empty"}, 3: None})
+    assert codes(problems(view)) == ["UNAVAILABLE", "DATA_MISSING", "REPLICA_DOWN"]
+
+
+def test_rebuilds_that_cannot_finish_point_to_salvage(made):
+    view = view_of(made, {2: {"stage": "learning"}, 3: {"stage": "learning"}})
+    assert [one.remedy.endswith("--salvage") for one in problems(view)] == [False, True, True, True]
+    assert "--salvage" not in problems(view_of(made, **CASES["REPLICA_REBUILDING"]))[0].remedy
 
 
 def test_links_to_a_server_do_not_block_its_replacement(made):

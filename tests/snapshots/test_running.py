@@ -160,14 +160,15 @@ def test_full_disks_stay_manageable(tmp_path: Path) -> None:
             (small / "other").write_bytes(bytes(site.do(lambda user: user.blocks.usage(0)).free - (3 << 20)))
             assert "are full" in site.text("snapshot take", code=1)
             causes = [line.split(";")[0] for line in problems(made)]
-            assert causes == ["block servers are short of room", "snapshots hold removed files"]
+            assert causes == ["block servers are short of room"]
             with refused(errno.ENOSPC):
                 (small / "other").write_bytes(bytes(40 << 20))
             assert "qunfs snapshot drop" in site.text("snapshot take", code=1)
-            assert any("qunfs snapshot drop" in line for line in problems(made))
+            assert not any("qunfs snapshot drop" in line for line in problems(made)), "no file was removed yet"
             site.do(remove_all)
             assert "snapshots hold 12." in site.text("contents gc", "--grace", "0", "--nobody-writes")
             assert "they alone held 12." in site.text("status")
+            assert any("qunfs snapshot drop" in line for line in problems(made))
             site.json("snapshot restore", taken, "/large")
             assert site.do(User.read, b"large") == data
             site.do(remove_all)

@@ -16,7 +16,7 @@ groups:
         expr: >-
           sum by (filesystem) (
             0 * (qunfs_replica_disk_full > 0 or qunfs_replica_damaged_objects > 0 or qunfs_replica_unnoted > 0
-                 or qunfs_blocks_losses > 0 or qunfs_blocks_up == 0)
+                 or qunfs_replica_files_deleted > 0 or qunfs_blocks_losses > 0 or qunfs_blocks_up == 0)
             or qunfs_replica_ready)
           < max by (filesystem) (qunfs_replica_cluster_size - qunfs_replica_faults_tolerated)
           or max(up{job="qunfs-replicas"}) == 0
@@ -65,6 +65,33 @@ groups:
           problem: DISK_FULL
           summary: Replica {{ $labels.server }} has no disk space for new objects.
           description: Free space on its disk.
+
+      - alert: QunfsDiskNearlyFull
+        expr: qunfs_replica_disk_nearly_full == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          problem: DISK_SPACE_LOW
+          summary: Replica {{ $labels.server }} has little disk space left.
+          description: Free space on its disk.
+
+      - alert: QunfsDataMissing
+        expr: qunfs_replica_lacks_data == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          problem: DATA_MISSING
+          summary: Replica {{ $labels.server }} lacks its data, and the others cannot rebuild it.
+          description: Run qunfs status, which names the disks to bring back.
+
+      - alert: QunfsDataDeleted
+        expr: qunfs_replica_files_deleted == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          problem: DATA_DELETED
+          summary: The files of replica {{ $labels.server }} were deleted while it runs.
+          description: Restart no server. Run qunfs dump, then qunfs rebuild with --from-nothing.
 
       - alert: QunfsDataDamaged
         expr: qunfs_replica_damaged_objects > 0
