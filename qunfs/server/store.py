@@ -95,10 +95,11 @@ class ReplicaStore(VersionStore):
         self.checkpoint_s_max = max(self.checkpoint_s_max, time.monotonic() - began)
 
     def sizes(self) -> dict[str, int]:
-        """Return ``bytes_used`` (live pages and log), ``bytes_on_disk`` and ``bytes_free``.  Raises StorageError."""
+        """Return the bytes in use (live pages and log), on disk, free, and of the whole disk.  Raises StorageError."""
         used, on_disk = self._disk.sizes()
         disk = os.fstatvfs(self._lock)
-        return {"bytes_used": used, "bytes_on_disk": on_disk, "bytes_free": disk.f_bavail * disk.f_frsize}
+        free, total = disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
+        return {"bytes_used": used, "bytes_on_disk": on_disk, "bytes_free": free, "bytes_total": total}
 
     def room(self) -> Room:
         """Return the level of free space, counting only preallocated space and allocating more if possible.
