@@ -57,9 +57,9 @@ class Journal:
     Raises OSError if the disk fails, and StorageError if the file is not a valid log.
     """
 
-    def __init__(self, path: Path, durable: bool) -> None:
+    def __init__(self, path: Path, durable: bool, read_only: bool = False) -> None:
         self._durable = durable
-        self._file = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+        self._file = os.open(path, (os.O_RDONLY if read_only else os.O_RDWR) | os.O_CLOEXEC)
         try:
             page = os.pread(self._file, _HEADER_PAGE, 0)
             magic, identity, size, checksum = _HEADER.unpack_from(page.ljust(_HEADER.size, b"\0"))
@@ -75,7 +75,7 @@ class Journal:
             if durable:
                 os.posix_fadvise(self._file, 0, 0, os.POSIX_FADV_DONTNEED)
                 os.posix_fadvise(self._file, 0, 0, os.POSIX_FADV_RANDOM)
-            self._map = None if durable else mmap.mmap(self._file, size)
+            self._map = None if durable or read_only else mmap.mmap(self._file, size)
         except BaseException:
             os.close(self._file)
             raise

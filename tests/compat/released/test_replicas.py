@@ -14,9 +14,11 @@ from qunfs.protocol.model.messages import TOMBSTONE
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.disk_rows import DiskRows
+from qunfs.server.read_only import open_read_only
 from qunfs.server.store import open_store
 from tests.simulation import scripted
 from tests.simulation.scripted import Scripted
+from tests.support.files_as_found import files_in
 from tests.support.kill_points import killed_at
 from tests.support.records import timestamp
 from tests.support.versions import change
@@ -235,3 +237,13 @@ def test_the_released_program_refuses_what_is_new() -> None:
     mark = rows.get(b"m")
     assert mark is not None
     assert not mark.startswith((b"qunfs 3 ", b"qunfs 4 "))
+
+
+@pytest.mark.full
+def test_released_data_is_read_without_being_converted(replicas: Path) -> None:
+    before = files_in(replicas)
+    for server in SERVERS:
+        with open_read_only(replicas / str(server) / "data") as rows:
+            check(VersionStore(rows, {}), read(replicas / str(server)))
+            assert rows.log_damage is None
+    assert files_in(replicas) == before
