@@ -41,6 +41,13 @@ def dump(
     snapshot: Annotated[
         str | None, typer.Option(metavar="ID", help="Dump this snapshot, which needs no replica.")
     ] = None,
+    salvage: Annotated[
+        bool, typer.Option("--salvage", help="Read the data of stopped servers, which need not be a quorum.")
+    ] = False,
+    data: Annotated[
+        list[Path] | None,
+        typer.Option(parser=Path, metavar="PATH", help="With --salvage: a copy of one more server's data; repeatable."),
+    ] = None,
 ) -> None:
     """Write all metadata to a file, for qunfs load.
 
@@ -51,8 +58,9 @@ def dump(
     Example:
       qunfs dump c names.dump
       qunfs dump c | gzip > names.dump.gz
+      qunfs dump c names.dump --salvage --data /mnt/disk3/data
 
-    Exit codes: 0 written; 4 written, but something was left out, moved aside or corrected;
+    Exit codes: 0 written; 4 written, but something was left out, moved aside, corrected or is uncertain;
     1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.contents import snapshot_client
@@ -63,6 +71,10 @@ def dump(
     from qunfs.cluster.credentials import superuser_of
     from qunfs.protocol.client.lease_exemptions import View
 
+    if (salvage and snapshot is not None) or (data and not salvage):
+        raise typer.BadParameter("--data needs --salvage, and --salvage excludes --snapshot")
+    if salvage:
+        raise typer.Exit(_salvage(directory, file, data or []))
     with working(EXIT_FAILED) as on_progress:
         cluster = load(directory)
         name = (
@@ -92,18 +104,30 @@ def dump(
         raise typer.Exit(EXIT_UNSOUND)
 
 
-def _print_summary(written: "DumpStats", is_snapshot: bool) -> None:
+def _salvage(directory: Path, file: str, copies: list[Path]) -> int:
+    from qunfs.admin.salvage import salvage
+    from qunfs.cluster import load
+
+    with working(EXIT_FAILED) as on_progress, _output(file) as out:
+        written, report = salvage(load(directory), copies, out, on_progress)
+    for line in report:
+        say(line)
+    _print_summary(written, True, "")
+    return EXIT_UNSOUND if not written.moment or written.left_out or written.mended or written.set_aside else 0
+
+
+def _print_summary(written: "DumpStats", is_stored: bool, advice: str = "; qunfs fsck says which") -> None:
     from qunfs.objects.fsck_methods import ASIDE
 
     directories = "1 directory" if written.directories == 1 else f"{written.directories} directories"
     say(f"{directories}, {counted(written.files, 'other object')}, {counted(written.names, 'name')}")
-    if not (written.moment or is_snapshot):
+    if not (written.moment or is_stored):
         say("the tree is complete, but not as it was at one moment: files kept changing during the dump")
     if written.set_aside:
         say(f"{counted(written.set_aside, 'object')} in /{ASIDE.decode()}: constantly moved, or orphaned")
     if written.left_out or written.mended:
         done = f"{counted(written.left_out, 'name')} left out, {written.mended} counts and locations corrected"
-        say(f"the namespace has faults: {done}; qunfs fsck says which")
+        say(f"the namespace has faults: {done}{advice}")
 
 
 @contextmanager

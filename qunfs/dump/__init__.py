@@ -6,6 +6,7 @@ A dump holds metadata and the root hashes of files, but no file data. docs/refer
 * :mod:`qunfs.dump.copy` holds the objects in a temporary database in between.
 * :mod:`qunfs.dump.reading` and :mod:`qunfs.dump.consistent_read` fill that database by walking the tree, on clusters
   that are too old for :mod:`qunfs.mirror`.
+* :mod:`qunfs.dump.salvage` fills it from stopped replicas' stores, as :mod:`qunfs.dump.version_choice` decides.
 * :mod:`qunfs.dump.writing` turns the database into lines, which :mod:`qunfs.dump.lines` encodes and parses.
 * :mod:`qunfs.dump.loading` has ``Load``, which recreates the objects.
 """

@@ -1,0 +1,201 @@
+"""Find and read the data directories of stopped servers, for ``qunfs dump --salvage``.
+
+Each directory is read by a child process, because a damaged database can crash or hang the code that reads it.
+"""
+
+import multiprocessing
+import os
+import resource
+import signal
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from multiprocessing.connection import Connection
+from pathlib import Path
+from typing import BinaryIO, Final
+
+import msgpack
+import trio
+
+from qunfs.cluster import Cluster
+from qunfs.dump.copy import NamespaceCopy
+from qunfs.dump.salvage import Salvage, pieces_of
+from qunfs.dump.taking import write_copy
+from qunfs.dump.version_choice import Disk
+from qunfs.dump.writing import DumpStats
+from qunfs.objects.genesis import genesis_rows
+from qunfs.protocol.model.errors import DataLost, LocalError
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of
+from qunfs.protocol.replica import incarnation_tracking, startup
+from qunfs.protocol.replica.incarnation_numbering import UNKNOWN, count_of
+from qunfs.protocol.replica.replica_rebuild import WHOLE
+from qunfs.protocol.store.interface import StoreView
+from qunfs.protocol.store.versions import Genesis, VersionStore
+from qunfs.scan.namespace_database import printable
+from qunfs.server import store as stores
+from qunfs.server.journal import JOURNAL_BYTES
+from qunfs.server.read_only import InUse, open_read_only
+
+_STEP_CPU_S: Final = 30.0
+"""Processor time after which a reader that has made no progress is killed.  A slow disk gets 20 times as long."""
+_MEMORY_BYTES: Final = 2 << 30
+_EXPANSION_MAX: Final = 200
+"""Maximum ratio of the bytes read to the size of the files.  Forged objects could all share one large state."""
+_CACHED_VERSIONS: Final = 1_000
+
+
+@dataclass(slots=True)
+class Origin:
+    """What a store's notes say of it.  ``start`` and each of ``known`` are an incarnation and a count of starts."""
+
+    owner: int | None
+    is_whole: bool
+    start: tuple[int, int]
+    known: list[tuple[int, int]]
+
+
+def origin_of(store: StoreView, n: int) -> Origin:
+    """Read a store's notes.  The data of early releases names no owner."""
+    starts, own = store.note(startup._STARTS), store.note(startup._OWN)
+    owner = msgpack.unpackb(starts)[0] if starts else None
+    if starts and not (type(owner) is int and 0 <= owner < n):
+        raise DataLost("it names no server of this cluster as its owner")
+    number, start, learnt_to = msgpack.unpackb(own)[:3] if own else (*UNKNOWN, WHOLE)
+    lives = [incarnation_tracking._read(store, incarnation_tracking._name(server)) for server in range(n)]
+    is_whole = learnt_to == WHOLE and (bool(own) or startup.has_objects(store))
+    return Origin(owner, is_whole, (int(number), count_of(start)), [(one.number, count_of(one.start)) for one in lives])
+
+
+def is_outdated(quorums: QuorumSystem, owner: int, origins: Sequence[tuple[Disk, Origin]]) -> bool:
+    """Return whether b+1 servers know of a later start of a server than any of its disks has."""
+    latest = max(origin.start for disk, origin in origins if disk.owner == owner)
+    return quorums.exceeds_malevolent(mask_of([disk.place for disk, one in origins if one.known[owner] > latest]))
+
+
+def salvage(
+    cluster: Cluster, copies: Sequence[Path], file: BinaryIO, show: Callable[[str], None]
+) -> tuple[DumpStats, list[str]]:
+    """Write a dump from the cluster's data directories and from ``copies`` of others.  Raises LocalError and InUse.
+
+    Also return the lines of a report.  The dump counts as one ``moment`` only if it certainly lacks nothing.
+    """
+    made = cluster.genesis
+    genesis, report = genesis_rows(made.uid, made.gid, made.mode, made.time_ns), list[str]()
+    with closing(Salvage(cluster.quorums, genesis)) as versions, NamespaceCopy(cluster.n) as copy:
+        origins: list[tuple[Disk, Origin]] = []
+        for place, directories in _places(cluster, copies):
+            for directory in directories:
+                origin, fault = _read(directory, genesis, cluster.n, versions, len(origins), place is not None, show)
+                if origin is None:
+                    report.append(f"{directory} is not used: {fault}")
+                    continue
+                owner = place if origin.owner is None else origin.owner
+                assert owner is not None
+                place = owner if place is None else place
+                origins.append((Disk(owner, place, origin.is_whole, bool(fault)), origin))
+                state = fault or ("read" if origin.is_whole else "empty, or not fully rebuilt")
+                report.append(f"{directory}, of server {owner}: {state}")
+        if not origins:
+            where = f"{cluster.server_directory(0).parent} has no data that can be read"
+            raise LocalError("; ".join([*report, f"{where}: name the servers' data directories with --data"]))
+        old = {disk.owner for disk, _ in origins if is_outdated(cluster.quorums, disk.owner, origins)}
+        report += [f"the data of server {server} is an older copy" for server in sorted(old)]
+        chooser = versions.chooser(
+            [disk._replace(is_current=False) if disk.owner in old else disk for disk, _ in origins]
+        )
+        set_aside, doubts = versions.fill(copy, chooser, show), versions.doubts(copy)
+        if not chooser.is_complete:
+            doubts.append("too few servers have current, undamaged data: updates may be missing; add more with --data")
+        written = trio.run(write_copy, copy, file, show, not doubts, cluster.key_fingerprint)
+        written.set_aside = set_aside
+        return written, report + doubts
+
+
+def _places(cluster: Cluster, copies: Sequence[Path]) -> list[tuple[int | None, list[Path]]]:
+    """Return the databases in each server's folder, and then in each copy, whose server is not known yet."""
+    places: list[tuple[int | None, list[Path]]] = []
+    seen: set[Path] = set()
+    for server, top in [
+        *((s, cluster.server_directory(s)) for s in range(cluster.n)),
+        *((None, one) for one in copies),
+    ]:
+        tops = [top, *sorted(top.glob("data*"))]
+        found = [one for data in tops for one in (data, *sorted(data.glob("old*"))) if os.path.isfile(one / "data.mdb")]
+        if server is None and not found:
+            raise LocalError(f"{top} has no data.mdb: give --data a copy of one server's folder or data directory")
+        places.append((server, [one for one in found if one.resolve() not in seen]))
+        seen.update(one.resolve() for one in found)
+    return places
+
+
+def _read(
+    directory: Path,
+    genesis: Genesis,
+    n: int,
+    versions: Salvage,
+    disk: int,
+    has_place: bool,
+    show: Callable[[str], None],
+) -> tuple[Origin | None, str]:
+    """Record a directory's versions.  Return its origin, or None if it is unusable, and what is wrong with it."""
+    origin, fault, count = None, "", 0
+    receiver, sender = multiprocessing.Pipe(duplex=False)
+    child = multiprocessing.get_context("fork").Process(target=_send, args=(receiver, sender, directory, genesis, n))
+    child.start()
+    try:
+        sender.close()
+        while (message := receiver.recv()) is not None:
+            if isinstance(message, InUse):
+                raise message
+            if isinstance(message, str):
+                fault = message
+            elif not isinstance(message, Origin):
+                versions.take(disk, message)
+                count += message[3] is not None
+                show(f"{directory}: {count} versions read")
+            elif message.owner is None and not has_place:
+                return None, "it does not name its server: put it into that server's folder"
+            else:
+                origin = message
+    except (EOFError, OSError):
+        fault = "it is damaged, so that reading it crashed or did not end"
+    finally:
+        child.kill()
+        child.join()
+        receiver.close()
+    return origin, fault
+
+
+def _send(receiver: Connection, sender: Connection, directory: Path, genesis: Genesis, n: int) -> None:
+    """Send a directory's origin, pieces and faults, and then None.  This runs in the child process."""
+    receiver.close()
+    for number in (signal.SIGINT, signal.SIGPIPE, signal.SIGALRM):
+        signal.signal(number, signal.SIG_DFL)
+    for limit, most in ((resource.RLIMIT_CORE, 0), (resource.RLIMIT_DATA, _MEMORY_BYTES)):
+        with suppress(ValueError):  # A lower limit is already set.
+            resource.setrlimit(limit, (most, most))
+
+    def send(message: object) -> None:
+        signal.setitimer(signal.ITIMER_PROF, _STEP_CPU_S)
+        signal.alarm(int(20 * _STEP_CPU_S))
+        sender.send(message)
+
+    try:
+        send("")
+        left = _EXPANSION_MAX * ((directory / "data.mdb").stat().st_blocks * 512 + JOURNAL_BYTES)
+        with open_read_only(directory) as rows:
+            store = VersionStore(rows, genesis, cached_versions=_CACHED_VERSIONS)
+            send(origin_of(store, n))
+            try:
+                stores._refuse_loss(directory, stores._boot(stores.BOOT_ID))
+            except DataLost:
+                send("it may lack the last updates before its machine went down")
+            if rows.log_damage:
+                send(f"its log is damaged ({rows.log_damage})")
+            for piece in pieces_of(store, lambda: send("some objects are damaged")):
+                if (left := left - sum(len(key) + len(value) for key, value in piece[2])) < 0:
+                    raise DataLost("it is damaged, and yields far more rows than it can hold")
+                send(piece)
+    except Exception as error:  # Damaged data can cause any error.
+        send(error if isinstance(error, InUse) else printable(str(error).encode(errors="replace")) or repr(error))
+    send(None)

@@ -1,0 +1,180 @@
+"""Choose each object's version from what the disks of stopped servers hold, without a quorum and without I/O.
+
+docs/internals/salvage.md has the rules and their argument.
+"""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from functools import lru_cache, reduce
+from operator import or_
+from typing import Final, NamedTuple
+
+from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, Candidate, LogicalTimestamp, Segment
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of
+from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums
+
+_OBJECTS_CACHED: Final = 1024
+
+
+class Disk(NamedTuple):
+    """What salvage knows of one data directory."""
+
+    owner: int
+    """The server that the data names as its own."""
+    place: int
+    """The server that supplied it.  A liar can forge many disks with different owners, but all in one place."""
+    is_current: bool = True
+    """False if the data is known to be outdated, or was still being rebuilt."""
+    is_damaged: bool = False
+
+
+class Offer(NamedTuple):
+    """A version in one disk's history of an object.  A tombstone is a final base with the record ⟨0⟩."""
+
+    disk: int
+    record: Candidate
+    digest: bytes
+    """Hash of all the version's rows."""
+    is_base: bool
+    is_final: bool
+
+
+class Version(NamedTuple):
+    """A version of an object, with the sets of disks that hold it identically, and that have it as their base."""
+
+    record: Candidate
+    digest: bytes
+    is_final: bool
+    holders: int
+    bases: int
+
+
+class Choice(NamedTuple):
+    """The versions to restore: none for a removed or unused object, and several if any may have been acknowledged."""
+
+    versions: list[Version]
+    parent: Version | None = None
+    """The version on which they build, unless that is the initial one or is lost."""
+
+
+class _Shown(NamedTuple):
+    """What the disks show of one object.  ``floor`` is the newest version on which any of ``versions`` builds."""
+
+    versions: list[Version]
+    floor: LogicalTimestamp
+    newest: list[Version]
+    is_removed: bool
+    offers: Sequence[Offer]
+
+
+class VersionChooser:
+    """The rules that choose among the ``offers`` of the disks.
+
+    A set of disks is a bitmap of their owners, followed by a bitmap of their places.  It must pass a test in both.
+    """
+
+    def __init__(self, quorums: QuorumSystem, disks: Sequence[Disk], offers: Callable[[int], Sequence[Offer]]) -> None:
+        self._quorums, self._offers, self._all = quorums, offers, (1 << quorums.n) - 1
+        self._bits = [1 << disk.owner | 1 << quorums.n + disk.place for disk in disks]
+        self._current = self._set(i for i, disk in enumerate(disks) if disk.is_current)
+        self._sound = self._set(i for i, disk in enumerate(disks) if disk.is_current and not disk.is_damaged)
+        # Up to b damaged disks take the part of the liars.
+        are_few = not any(map(quorums.exceeds_malevolent, self._halves(self._current & ~self._sound)))
+        self.is_complete = all(_suffices(quorums, s) for s in self._halves(self._current if are_few else self._sound))
+        """True if the disks are enough to hold everything that was acknowledged, even if b of them lie."""
+        self._shown = lru_cache(_OBJECTS_CACHED)(self._compare)
+
+    def choose(self, obj: int, is_named: bool = False) -> Choice:
+        """Choose an object's version.  If a directory names the object, pass over a removal that may be unfinished."""
+        shown = self._shown(obj)
+        if shown.is_removed:
+            return Choice([])
+        parents = [version for version in shown.versions if version.record.src == shown.floor]
+        standing = [one for one in shown.newest if self._stands(one) and not (is_named and one.is_final)]
+        if not standing:
+            return Choice(parents[:1] or ([] if self.is_complete else shown.newest[:1]))
+        return Choice(standing, parents[0] if parents else None)
+
+    def is_agreed(self, disks: int) -> bool:
+        """Return whether a set of disks includes a correct one."""
+        return all(map(self._quorums.exceeds_malevolent, self._halves(disks)))
+
+    def _is_credible(self, disks: int) -> bool:
+        """Return whether b+1 disks agree or, among very few, all that an acknowledged update must have reached."""
+        return bool(disks) and all(
+            self._quorums.exceeds_malevolent(some) or self._quorums.contains_quorum(some | absent)
+            for some, absent in zip(self._halves(disks), self._halves(~self._current), strict=True)
+        )
+
+    def _compare(self, obj: int) -> _Shown:
+        offers, alike = self._offers(obj), defaultdict[tuple[Segment, bytes], list[Offer]](list)
+        for offer in offers:
+            if offer.record != ZERO:
+                alike[offer.record.segment, offer.digest].append(offer)
+        found = [self._version(same) for same in alike.values()]
+        versions = [one for one in found if self._is_credible(one.holders)]
+        if not (versions or self.is_complete):
+            versions = [one for one in found if one.holders & self._current]
+        versions.sort(key=lambda one: (one.holders.bit_count(), one.record.src), reverse=True)
+        floor = max([_rank(one.record, obj) for one in versions], default=ZERO_TIMESTAMP)
+        newest = [one for one in versions if _rank(one.record, obj) == floor]
+        newest = [one for one in newest if self._excludes_rivals(one)] or newest
+        return _Shown(versions, floor, newest, self._is_removed(offers), offers)
+
+    def _version(self, same: Sequence[Offer]) -> Version:
+        holders, bases = self._set(one.disk for one in same), self._set(one.disk for one in same if one.is_base)
+        return Version(same[0].record, same[0].digest, same[0].is_final, holders, bases)
+
+    def _is_removed(self, offers: Sequence[Offer]) -> bool:
+        return self._is_credible(self._set(one.disk for one in offers if one.is_base and one.is_final))
+
+    def _excludes_rivals(self, version: Version) -> bool:
+        """Return whether no other version with the same parent can be established."""
+        return self.is_agreed(version.bases) or self._is_repairable(version.holders)
+
+    def _stands(self, version: Version) -> bool:
+        """Return whether each object of an update has that update as its newest, or may have built on it."""
+        src = version.record.src
+        for obj in version.record.whole:
+            shown = self._shown(obj)
+            if shown.is_removed or shown.floor > src:
+                if not self._may_precede(version, obj, shown):
+                    return False
+            elif shown.floor != src and all(one.record.segment != version.record.segment for one in shown.newest):
+                return False
+        return True
+
+    def _may_precede(self, version: Version, obj: int, shown: _Shown) -> bool:
+        """Return whether enough servers may have accepted both an update and a later version of its object ``obj``."""
+        later = self._set(
+            one.disk
+            for one in shown.offers
+            if (one.is_final and shown.is_removed) or one.record.bottom(obj) >= version.record.src
+        )
+        others = self._set(one.disk for one in shown.offers) & self._sound & ~(later & version.holders)
+        return any(map(self._quorums.contains_repairable, self._halves(~others)))
+
+    def _is_repairable(self, disks: int) -> bool:
+        return all(map(self._quorums.contains_repairable, self._halves(disks)))
+
+    def _set(self, disks: Iterable[int]) -> int:
+        return reduce(or_, [self._bits[disk] for disk in disks], 0)
+
+    def _halves(self, disks: int) -> tuple[int, int]:
+        return disks & self._all, disks >> self._quorums.n & self._all
+
+
+def _rank(record: Candidate, obj: int) -> LogicalTimestamp:
+    """Rank a version by its parent.  Its own time would not do: an update that lost may be later than all others."""
+    return record.bottom(obj)
+
+
+def _suffices(quorums: QuorumSystem, servers: int) -> bool:
+    """Return whether the servers include a repairable set of correct ones, whichever of them lie."""
+    if not isinstance(quorums, RecursiveThresholdQuorums):
+        return servers.bit_count() >= quorums.r + quorums.b
+    groups = []
+    for index, group in enumerate(quorums.groups):
+        groups += [index] * _suffices(group, servers & (1 << group.n) - 1)
+        servers >>= group.n
+    return _suffices(quorums.outer, mask_of(groups))
