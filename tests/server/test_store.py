@@ -17,7 +17,8 @@ from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, method
 from qunfs.protocol.replica.startup import HAS_PAST, Outdated
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.disk_rows import DiskRows
-from qunfs.server.store import ReplicaStore, open_store, set_aside
+from qunfs.server.store import ReplicaStore, advice_on_old_data, open_store, set_aside
+from tests.support import disks
 from tests.support.records import barrier_at, history_of, timestamp
 
 pytestmark = pytest.mark.full
@@ -264,6 +265,16 @@ def test_setting_aside_keeps_the_link_and_whatever_else_is_on_the_disk(tmp_path:
         assert _files(disk / name) == files
     assert data.is_symlink()
     assert sorted(os.listdir(disk)) == ["blocks", "lost+found", "old1", "old2", "owner.lock"]
+
+
+def test_a_mount_point_is_set_aside_with_advice_that_depends_on_its_space(tmp_path: Path) -> None:
+    with disks.disk(tmp_path / "data", "size=64m") as data:
+        files = _used(data)
+        aside = set_aside(data)
+        assert _files(aside) == files
+        assert advice_on_old_data(aside).startswith("remove")
+        disks.fill(data / "ballast")
+        assert advice_on_old_data(aside).startswith("move")
 
 
 def test_open_data_is_not_set_aside(tmp_path: Path) -> None:

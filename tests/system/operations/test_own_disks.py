@@ -24,12 +24,13 @@ def mounts() -> Iterator[ExitStack]:
         yield stack
 
 
-def mount(mounts: ExitStack, path: Path, mebibytes: int = 200) -> Path:
+def mount(mounts: ExitStack, path: Path, mebibytes: int = 4096) -> Path:
     mounts.enter_context(disks.disk(path, f"size={mebibytes}m"))
     (path / "lost+found").mkdir(mode=0o700)
     return path
 
 
+@pytest.mark.long
 def test_servers_are_rebuilt_replaced_and_compacted_on_their_disks(tmp_path: Path, mounts: ExitStack) -> None:
     made = cluster.create(c := tmp_path / "c", b=0, t=1, contents="replicated")
     mounted, linked = mount(mounts, made.data_directory(0)), mount(mounts, tmp_path / "disk")
@@ -39,7 +40,7 @@ def test_servers_are_rebuilt_replaced_and_compacted_on_their_disks(tmp_path: Pat
     made.blocks_directory(1).symlink_to(linked / "blocks")
     with up(c, *ASYNC):
         done("status", c, "--check", "--timeout", 60)
-        assert "remove that when" in done("rebuild", c, "--server", 0, "--from-nothing", *ASYNC)
+        assert "remove that when" in said("rebuild", c, "--server", 0, "--from-nothing", *ASYNC)
         done("server", "replace", c, 1)
         assert sorted(os.listdir(linked)) == ["blocks", "lost+found", "old1", "owner.lock"]
         done("rebuild", c, "--server", 1, *ASYNC)
@@ -67,7 +68,7 @@ def test_a_resize_deletes_nothing_on_a_mounted_disk(tmp_path: Path, mounts: Exit
     disk = mount(mounts, c / "servers/2.0/data")
     (disk / "other").touch()
     resizing.begin(c, threshold(0, 1))
-    assert f"stays in {disk}" in done("resize", c, "--cancel")
+    assert f"stays in {disk}" in said("resize", c, "--cancel")
     assert sorted(os.listdir(disk)) == ["lost+found", "other"]
     assert sorted(os.listdir(c / "servers")) == ["0", "2.0"]
 
@@ -84,6 +85,6 @@ def test_a_resize_moves_to_other_disks(tmp_path: Path, mounts: ExitStack) -> Non
         new.data_directory(1).symlink_to(old / "new")
         assert "mount its disk" in said("resize", c, code=1)
         (old / "new").mkdir()
-        assert "links into it" in done("resize", c)
+        assert "links into it" in said("resize", c)
         done("status", c, "--check", "--timeout", 60)
         assert "before" in done("snapshot", "list", c)
