@@ -66,10 +66,14 @@ def origin_of(store: StoreView, n: int) -> Origin:
     return Origin(owner, is_whole, (int(number), count_of(start)), [(one.number, count_of(one.start)) for one in lives])
 
 
-def is_outdated(quorums: QuorumSystem, owner: int, origins: Sequence[tuple[Disk, Origin]]) -> bool:
-    """Return whether b+1 servers know of a later start of a server than any of its disks has."""
-    latest = max(origin.start for disk, origin in origins if disk.owner == owner)
-    return quorums.exceeds_malevolent(mask_of([disk.place for disk, one in origins if one.known[owner] > latest]))
+def dated(quorums: QuorumSystem, origins: Sequence[tuple[Disk, Origin]]) -> list[Disk]:
+    """Return the disks.  None of a server's is current if b+1 servers know of a later start than any of them has."""
+
+    def is_outdated(owner: int) -> bool:
+        latest = max(origin.start for disk, origin in origins if disk.owner == owner)
+        return quorums.exceeds_malevolent(mask_of([disk.place for disk, one in origins if one.known[owner] > latest]))
+
+    return [disk._replace(is_current=origin.is_whole and not is_outdated(disk.owner)) for disk, origin in origins]
 
 
 def salvage(
@@ -92,17 +96,14 @@ def salvage(
                 owner = place if origin.owner is None else origin.owner
                 assert owner is not None
                 place = owner if place is None else place
-                origins.append((Disk(owner, place, origin.is_whole, bool(fault)), origin))
-                state = fault or ("read" if origin.is_whole else "empty, or not fully rebuilt")
-                report.append(f"{directory}, of server {owner}: {state}")
+                origins.append((Disk(owner, place, is_damaged=bool(fault)), origin))
+                report.append(f"{directory}, of server {owner}: {fault or 'read'}")
         if not origins:
             where = f"{cluster.server_directory(0).parent} has no data that can be read"
             raise LocalError("; ".join([*report, f"{where}: name the servers' data directories with --data"]))
-        old = {disk.owner for disk, _ in origins if is_outdated(cluster.quorums, disk.owner, origins)}
-        report += [f"the data of server {server} is an older copy" for server in sorted(old)]
-        chooser = versions.chooser(
-            [disk._replace(is_current=False) if disk.owner in old else disk for disk, _ in origins]
-        )
+        chooser = versions.chooser(disks := dated(cluster.quorums, origins))
+        old = {disk.owner for disk in disks} - {disk.owner for disk in disks if disk.is_current}
+        report += [f"the data of server {server} is empty, outdated or not fully rebuilt" for server in sorted(old)]
         set_aside, doubts = versions.fill(copy, chooser, show), versions.doubts(copy)
         if not chooser.is_complete:
             doubts.append("too few servers have current, undamaged data: updates may be missing; add more with --data")

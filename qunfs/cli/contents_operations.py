@@ -50,6 +50,8 @@ def run_scrub(
     async def work(survey: ReferenceScan, _: MetadataService) -> scrubbing.ScrubResult:
         began = time.time()
         done = await scrub_all(survey, quick=quick, dry_run=dry_run)
+        if done.lost and (old := survey.holders.source) and old.left_out:
+            say(f"the missing blocks may be on old block servers that were left out ({old.reasons()})")
         if not dry_run:
             await post_scrub(survey.holders.blocks, client, done, quick, say)
         if not (dry_run or quick or done.undone()):

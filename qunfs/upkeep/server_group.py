@@ -49,7 +49,7 @@ class BlockServerGroup:
         self.quorums: Final = blocks.cluster.quorums
         self.left_out: Final[dict[int, str]] = {}
         """Map from each excluded server to the reason.  Excluded servers get no further requests."""
-        self._source = source
+        self.source: Final = source
         self._behind_s = [0.0] * self.quorums.n
         self._short_timeout_s: float | None = None
 
@@ -122,9 +122,27 @@ class BlockServerGroup:
     async def read(self, names: Sequence[bytes]) -> list[BlockCopies]:
         """Read each block from all servers, and return which servers have a valid copy.
 
-        A result without bytes means that the block is certainly lost.  Raises LocalError if too few servers reply to be
-        sure.
+        A result without bytes means that the block is certainly lost here, and that ``source`` has not sent it.
+        Raises LocalError if too few servers reply to be sure.
         """
+        found = await self._read_each(names)
+        if missing := {copies.name: copies for copies in found if copies.sealed is None}:
+            self.require_enough()
+            if self.source:
+                await self.source._read_any(missing)
+        return found
+
+    async def _read_any(self, missing: Mapping[bytes, BlockCopies]) -> None:
+        """Fill in the blocks that any server has.  A cluster that has lost disks may have few servers left."""
+        for there in await self._read_each(list(missing)):
+            missing[there.name].sealed = there.sealed
+        if len(self.left_out) == self.quorums.n:
+            raise LocalError(
+                f"no block server of the old cluster answers ({self.reasons()}); "
+                f"run on its machines: qunfs contents serve {self.blocks.cluster.directory}"
+            )
+
+    async def _read_each(self, names: Sequence[bytes]) -> list[BlockCopies]:
         found = [BlockCopies(name) for name in names]
 
         async def ask(server: int) -> None:
@@ -134,8 +152,4 @@ class BlockServerGroup:
                     copies.sealed = sealed
 
         await self.each(ask)
-        if missing := {copies.name: copies for copies in found if copies.sealed is None}:
-            self.require_enough()
-            for there in await self._source.read(list(missing)) if self._source else ():
-                missing[there.name].sealed = there.sealed
         return found
