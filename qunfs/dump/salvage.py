@@ -123,7 +123,7 @@ class Salvage:
                 self._restore(copy, chooser, obj, False)
             on_progress(f"{count} objects compared")
         if not copy.rows("SELECT 1 FROM object WHERE id = ? AND state = 1", ROOT):
-            copy.take_rows(ROOT, self._of(ROOT, None))
+            copy.take_rows(ROOT, _as_dumped(ROOT, self._of(ROOT, None)))
         while named := copy.pending(True, _PAGE) or copy.pending(False, _PAGE):
             for obj, _ in named:
                 is_named = bool(copy.rows("SELECT 1 FROM entry WHERE obj = ? LIMIT 1", obj))

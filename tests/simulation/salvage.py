@@ -13,7 +13,7 @@ import msgpack
 
 from qunfs.admin.salvage import Origin, dated, origin_of
 from qunfs.dump.salvage import pieces_of
-from qunfs.dump.version_choice import Disk, Offer, VersionChooser
+from qunfs.dump.version_choice import Disk, Offer, Version, VersionChooser
 from qunfs.protocol.model.history import ZERO, Candidate, LogicalTimestamp, method, parse_candidate_untrusted
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
@@ -53,8 +53,32 @@ def check_salvage(world: "World", stores: Mapping[int, Sequence[VersionStore]] |
         for name, lies in forged.items() if liars else ():
             false = [(Disk(owner, liar), lies) for liar in liars for owner in _owners(world, name, liar)]
             _check(world, honest + false, True, f"{servers}, where {liars} show {name}")
+    if not world.oracles.malevolent:
+        _check_fewer(world, read)
     world.seen["salvages"] += checked
     return checked
+
+
+def _check_fewer(world: "World", read: Mapping[int, Sequence[tuple[Origin, Offers]]]) -> None:
+    """Where nobody lies, any disks that meet every quorum must hold everything, though perhaps more than that."""
+    quorums = world.quorums
+    for count in range(quorums.n - quorums.q + 1, quorums.r + quorums.b):
+        for servers in combinations(sorted(read), count):
+            disks = dated(quorums, [(Disk(s, s), origin) for s in read for origin, _ in read[s]])
+            offers = [offered for server in read for _, offered in read[server]]
+            some = [(disk, offered) for disk, offered in zip(disks, offers, strict=True) if disk.owner in servers]
+            if {disk.owner for disk, _ in some if disk.is_current} == set(servers):
+                world.seen["salvages from fewer disks"] += 1
+                chooser = _chooser(world, some)
+                for obj in world.oracles.objects:
+                    _check_kept(world, obj, chooser.choose(obj).versions, f"{servers}")
+
+
+def _check_kept(world: "World", obj: int, chosen: Sequence[Version], which: str) -> None:
+    newest = world.oracles.established[obj][-1]
+    is_kept = any(newest.src in (one.record.src, one.record.bottom(obj)) for one in chosen)
+    if not (is_kept or newest == ZERO or world.oracles.is_dead(obj)):
+        raise Violation(f"salvage from {which} takes {[one.record for one in chosen]} of {obj:x}, and loses {newest}")
 
 
 def _owners(world: "World", name: str, liar: int) -> Sequence[int]:
@@ -118,15 +142,13 @@ def _chooser(world: "World", disks: Sequence[tuple[Disk, Offers]]) -> VersionCho
 def _check(world: "World", disks: Sequence[tuple[Disk, Offers]], has_liar: bool, which: str) -> None:
     oracles, chooser = world.oracles, _chooser(world, disks)
     for obj in oracles.objects:
-        newest, chosen = oracles.established[obj][-1], chooser.choose(obj).versions
+        chosen = chooser.choose(obj).versions
         said = f"salvage from {which} takes {[one.record for one in chosen]} of {obj:x}"
         if any(one.digest != _digest(world, obj, one.record.src) for one in chosen):
             raise Violation(f"{said}, with false rows")
-        if oracles.is_dead(obj):
-            if not all(one.is_final for one in chosen):
-                raise Violation(f"{said}, which is removed")
-        elif newest != ZERO and not any(newest.src in (one.record.src, one.record.bottom(obj)) for one in chosen):
-            raise Violation(f"{said}, and loses {newest}")
+        if oracles.is_dead(obj) and not all(one.is_final for one in chosen):
+            raise Violation(f"{said}, which is removed")
+        _check_kept(world, obj, chosen, which)
         world.seen["salvaged rivals"] += len(chosen) > 1
         for record in [one.record for one in chosen if one.record.src not in oracles._proven]:
             world.seen["salvaged unfinished updates"] += 1

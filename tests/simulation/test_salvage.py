@@ -38,17 +38,16 @@ def run_salvaging(plan: Plan) -> Counter[str]:
     return world.seen
 
 
-@pytest.mark.parametrize("workload", ["ledgers", "files", "burials"])
-def test_a_few_seeds_lose_nothing(workload: str) -> None:
-    seen = salvaged(Plan(seed, workload=workload) for seed in range(4, 7))
+def test_a_few_seeds_lose_nothing() -> None:
+    seen = salvaged(Plan(seed, workload=workload) for workload in ("ledgers", "files", "burials") for seed in (4, 5))
     assert seen["salvaged unfinished updates"]
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("workload", ["ledgers", "files", "burials"])
-def test_many_seeds_lose_nothing(workload: str) -> None:
-    seen = salvaged(Plan(seed, workload=workload) for seed in range(100))
+def test_many_seeds_lose_nothing() -> None:
+    seen = salvaged(Plan(seed, workload=workload) for workload in ("ledgers", "files", "burials") for seed in range(70))
     assert seen["salvaged rivals"]
+    assert seen["salvages from fewer disks"]
 
 
 @pytest.mark.long

@@ -28,7 +28,9 @@ from tests.support.programs import eventually
 
 _PACKAGES = f"lib/python{sysconfig.get_python_version()}/site-packages"
 _BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
-_MAKE_DISKS = "mkdir a b; mkfs.ext4 -qN999 -Jsize=4 ../image 4g; mount -o loop ../image a; mount -t tmpfs -o mode=755 b b"
+_MAKE_DISKS = (
+    "mkdir a b; mkfs.ext4 -qN999 -Jsize=4 ../image 4g; mount -o loop ../image a; mount -t tmpfs -o mode=755 b b"
+)
 
 
 class Hosts:

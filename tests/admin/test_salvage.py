@@ -1,0 +1,284 @@
+"""``qunfs dump --salvage`` on data directories that are written here, without running servers."""
+
+import json
+import os
+import shutil
+import signal
+import struct
+import subprocess
+from collections.abc import Iterable
+from pathlib import Path
+from random import Random
+
+import msgpack
+import pytest
+import trio
+
+from qunfs import cluster
+from qunfs.admin import salvage as reading
+from qunfs.cluster import Cluster, Genesis
+from qunfs.objects import REGISTRY
+from qunfs.objects.fsck_methods import ASIDE
+from qunfs.objects.genesis import genesis_rows
+from qunfs.objects.ids import ROOT
+from qunfs.objects.state import pack_entry, unpack_entry
+from qunfs.protocol.model.history import Candidate
+from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.server.store import ReplicaStore, open_store, set_aside
+from tests.support.acls import DEFAULT, setfacl, with_entries
+from tests.support.commands import here
+from tests.support.damage import bench_on
+from tests.support.dumps import Rows, dump, grow, load, new_core
+from tests.support.files_as_found import files_in
+from tests.support.local_qu import START_NS, LocalQu
+from tests.support.records import history_of, method_at
+
+pytestmark = pytest.mark.full
+GENESIS = genesis_rows(0, 0, 0o777, START_NS)
+
+
+class Ruin:
+    """A stopped cluster, on whose disks tests write a tree with every feature."""
+
+    def __init__(self, made: Cluster, rows: Rows, lines: list[bytes]) -> None:
+        self.cluster, self.rows, self.lines = made, rows, lines
+        self.file = made.directory.with_name("dump")
+        self.output = ""
+
+    def data(self, server: int) -> Path:
+        return self.cluster.data_directory(server)
+
+    def open(self, server: int) -> ReplicaStore:
+        return open_store(self.data(server), GENESIS, "async")
+
+    def write(self, servers: Iterable[int], without: Iterable[int] = (), start: int = 1, learnt_to: int = -1) -> None:
+        """Write the disks of killed servers, which know all others to be at their start number ``start``."""
+        for server in servers:
+            store = self.open(server)
+            store.set_note(b"starts", msgpack.packb((server, True, [start << 32])))
+            store.set_note(b"beginning", msgpack.packb((0, start << 32, learnt_to, [], 0)))
+            for other in range(6):
+                store.set_note(b"life %d" % other, struct.pack(">QQ", 0, start << 32))
+            store.commit()
+            for obj in self.rows.keys() - without:
+                update(store, obj, method_at(1, obj), self.rows[obj])
+            store.close(clean=False)
+
+    def change(self, servers: Iterable[int], obj: int, changes: dict, client: int = 1) -> None:
+        for server in servers:
+            store = self.open(server)
+            update(store, obj, method_at(2, obj, on=method_at(1, obj), client=client), changes)
+            store.close()
+
+    def named(self, name: bytes) -> int:
+        return unpack_entry(self.rows[ROOT][b"e" + name]).obj
+
+    def salvage(self, *options: object, code: int = 0) -> list[bytes]:
+        """Return the lines of the tree, after checking that the dump loads and that no input has changed."""
+        before = files_in(self.cluster.directory)
+        ended, self.output = here("dump", self.cluster.directory, self.file, "--salvage", *options)
+        assert ended == code, self.output
+        assert files_in(self.cluster.directory) == before
+        if code not in (0, 4):
+            assert not self.file.exists()
+            return []
+        trio.run(load, new_core(), self.file.read_bytes())
+        return self.file.read_bytes().splitlines()[1:-1]
+
+
+def update(store: ReplicaStore, obj: int, record: Candidate, changes: dict) -> None:
+    head = store.history(obj).head
+    store.add_version(obj, record.lt, head.src, changes, b"")
+    store.set_history(obj, history_of(head, record))
+    store.commit()
+
+
+def copied(source: Path, target: Path) -> Path:
+    subprocess.run(["cp", "-a", source, target], check=True)  # Unlike shutil, this keeps the database sparse.
+    return target
+
+
+def names_in(lines: list[bytes]) -> set[str]:
+    return {line["name"] for line in map(json.loads, lines) if isinstance(line.get("name"), str)}
+
+
+@pytest.fixture(scope="module")
+def tree() -> tuple[Rows, list[bytes]]:
+    async def make() -> tuple[Rows, list[bytes]]:
+        bench = bench_on(LocalQu(REGISTRY, GENESIS))
+        await setfacl(bench.service, ROOT, with_entries(3), DEFAULT)
+        await grow(bench, names=4)
+        rows = {obj: dict(stored.scan(b"")) for obj, stored in bench.core.state.rows.items()}
+        rows = {obj: {key[1:]: value for key, value in some.items()} for obj, some in rows.items() if some}
+        return rows, (await dump(bench))[0].splitlines()[1:-1]
+
+    return trio.run(make)
+
+
+@pytest.fixture
+def ruin(tmp_path: Path, tree: tuple[Rows, list[bytes]]) -> Ruin:
+    made = cluster.create(tmp_path / "c", clients=1, genesis=Genesis(0, 0, 0o777, START_NS))
+    for folder in ("servers", "clients"):
+        shutil.rmtree(made.directory / folder)  # Salvage needs no keys.
+    return Ruin(made, *tree)
+
+
+def test_four_disks_give_the_same_dump_as_a_quorum(ruin: Ruin) -> None:
+    ruin.write((0, 1, 4))
+    ruin.write([5], without=list(ruin.rows)[::2])
+    assert ruin.salvage() == ruin.lines
+
+
+def test_a_cluster_without_files_gives_its_root(ruin: Ruin) -> None:
+    ruin.write(range(4), without=ruin.rows)
+    assert [json.loads(line)["mode"] for line in ruin.salvage()] == ["0777"]
+
+
+def test_a_liar_changes_nothing(ruin: Ruin) -> None:
+    ruin.write((0, 1, 3))
+    ruin.write([2], without=ruin.rows)
+    ruin.change([0], ROOT, {b"eplain": None, b"a": b"nonsense"})
+    store = ruin.open(0)
+    update(store, 1 << 61, method_at(5, 1 << 61), ruin.rows[ruin.named(b"linked")])
+    store.bury(ruin.named(b"linked"))
+    store.close()
+    for owner in (4, 5):
+        store = open_store(copied(ruin.data(0), ruin.data(0).with_name(f"data.old{owner}")), GENESIS, "async")
+        store.set_note(b"starts", msgpack.packb((owner, True, [1])))
+        store.close()
+    assert ruin.salvage() == ruin.lines
+
+
+def test_random_damage_to_one_database_changes_nothing(ruin: Ruin) -> None:
+    ruin.write(range(5))
+    ruin.open(0).close()
+    database = ruin.data(0) / "data.mdb"
+    with database.open("r+b") as file:
+        used = file.read(1 << 20).rstrip(b"\0")
+        for seed in range(4):
+            chance, damaged = Random(seed), bytearray(used)
+            for page in chance.sample(range(2, len(used) // 4096), 3 + 4 * seed):
+                at = page * 4096 + chance.choice((10, 16, 4000))
+                damaged[at : at + 32] = chance.randbytes(32)
+            os.pwrite(file.fileno(), damaged, 0)
+            assert ruin.salvage() == ruin.lines
+
+
+@pytest.mark.parametrize("fate", ["crash", "spin", "flood"])
+def test_a_disk_that_cannot_be_read_to_its_end_stops_nothing(
+    ruin: Ruin, monkeypatch: pytest.MonkeyPatch, fate: str
+) -> None:
+    def pieces_of(store, on_damage):
+        if reading.origin_of(store, 6).owner != 1:
+            yield from real(store, on_damage)
+            return
+        if fate == "crash":
+            os.kill(os.getpid(), signal.SIGKILL)
+        if fate == "spin":
+            signal.setitimer(signal.ITIMER_PROF, signal.getitimer(signal.ITIMER_PROF)[0] / 1000)
+        while True:
+            if fate == "flood":
+                yield 5000, b"digest", [(b"key", bytes(1 << 20))], None
+
+    real = reading.pieces_of
+    monkeypatch.setattr(reading, "pieces_of", pieces_of)
+    monkeypatch.setattr(reading, "_EXPANSION_MAX", 1)
+    ruin.write(range(4))
+    assert ruin.salvage() == ruin.lines
+
+
+@pytest.mark.parametrize("count", [1, 2, 3])
+def test_fewer_disks_give_what_they_have_and_exit_with_4(ruin: Ruin, count: int) -> None:
+    ruin.write(range(count))
+    assert ruin.salvage(code=4) == ruin.lines
+    assert ("not confirmed" in ruin.output) == (count == 1)
+
+
+def test_a_missing_directory_is_reported_and_its_files_are_kept(ruin: Ruin) -> None:
+    ruin.write([0], without=[ruin.named(b"d0")])
+    names = names_in(ruin.salvage(code=4))
+    assert "missing: /d0" in ruin.output
+    assert names >= names_in(ruin.lines) - {"d0", "d1"} | {ASIDE.decode()}
+
+
+def test_nonsense_on_the_only_disk_still_gives_a_valid_tree(ruin: Ruin) -> None:
+    ruin.write([0])
+    ruin.change([0], ROOT, {b"a": b"short"})
+    ruin.change([0], ruin.named(b"d0"), {b"d": None})
+    ruin.change([0], ruin.named(b"many names"), {b"elinked": b"short"})
+    ruin.change([0], ruin.named(b"linked"), {b"einside": pack_entry(ruin.named(b"plain"), 2, 3)})
+    assert "again" in names_in(ruin.salvage(code=4))
+
+
+def test_rival_updates_are_both_applied(ruin: Ruin) -> None:
+    ruin.write(range(4))
+    for servers, client, name in (((0, 1), 1, b"eone"), ((2, 3), 2, b"eother")):
+        ruin.change(servers, ROOT, {name: pack_entry(ruin.named(b"linked"), 1, 99)}, client)
+    assert names_in(ruin.salvage(code=4)) == names_in(ruin.lines) | {"one", "other"}
+
+
+def test_a_file_that_is_still_named_survives_half_a_removal(ruin: Ruin) -> None:
+    ruin.write(range(4))
+    linked = ruin.named(b"linked")
+    ruin.change((0, 1), linked, dict.fromkeys(ruin.rows[linked]) | {FINAL_KEY: bytes(8)})
+    assert ruin.salvage() == ruin.lines
+
+
+@pytest.mark.parametrize("name", ["data.old1", "data.before-3", "data/old1", "data/old.part"])
+def test_swapped_disks_that_were_set_aside_count(ruin: Ruin, name: str) -> None:
+    ruin.write(range(4))
+    moved = [set_aside(ruin.data(server)) for server in (2, 3)]
+    moved = [old.rename(ruin.file.with_name(f"disk{number}")) for number, old in enumerate(moved)]
+    ruin.write((2, 3), without=ruin.rows, learnt_to=0)
+    ruin.salvage(code=4)
+    for server, disk in zip((3, 2), moved, strict=True):
+        disk.rename(ruin.cluster.server_directory(server) / name)
+    assert ruin.salvage() == ruin.lines
+
+
+def test_an_older_copy_is_not_current(ruin: Ruin) -> None:
+    ruin.write((0, 1), start=1)
+    ruin.write([2], start=2)
+    ruin.write([3], start=1)
+    assert ruin.salvage() == ruin.lines  # One server alone cannot declare the others outdated.
+    shutil.rmtree(ruin.data(3))
+    ruin.write([3], start=2)
+    assert ruin.salvage(code=4) == ruin.lines
+
+
+@pytest.mark.parametrize("damage", ["journal", "unclean"])
+def test_two_disks_that_may_lack_their_last_updates_are_reported(ruin: Ruin, damage: str) -> None:
+    ruin.write(range(4))
+    for server in (0, 1):
+        (ruin.data(server) / damage).write_text("async another-boot\n")
+    assert ruin.salvage(code=4) == ruin.lines
+
+
+def test_copies_from_other_machines_count_once_each(ruin: Ruin) -> None:
+    ruin.write(range(4))
+    folder, data = ruin.cluster.server_directory(2).rename(ruin.file.with_name("a")), ruin.file.with_name("b")
+    ruin.data(3).rename(data)
+    ruin.salvage("--data", ruin.file.with_name("typo"), code=1)
+    ruin.salvage("--data", folder, "--data", copied(folder, ruin.file.with_name("again")), code=4)
+    assert ruin.salvage("--data", folder, "--data", data) == ruin.lines
+
+
+def test_another_clusters_data_is_not_used(ruin: Ruin) -> None:
+    store = open_store(ruin.data(3), genesis_rows(0, 0, 0o777, 1), "async")
+    update(store, 5000, method_at(1, 5000), {b"a": b"b"})
+    store.close()
+    ruin.salvage(code=1)
+    ruin.write(range(3))
+    assert ruin.salvage(code=4) == ruin.lines
+
+
+def test_a_running_server_is_refused(ruin: Ruin) -> None:
+    ruin.write(range(5))
+    store = ruin.open(4)
+    ruin.salvage(code=1)
+    store.close()
+
+
+@pytest.mark.parametrize("options", [("--data", "x"), ("--salvage", "--snapshot", "latest")])
+def test_options_that_do_not_fit_are_refused(ruin: Ruin, options: tuple[str, ...]) -> None:
+    assert here("dump", ruin.cluster.directory, ruin.file, *options)[0] == 2

@@ -1,0 +1,1 @@
+"""Mutants of salvage (docs/internals/salvage.md)."""
