@@ -2,8 +2,9 @@
 
 import shlex
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 from typing import Final
 
 import trio
@@ -15,8 +16,9 @@ from qunfs.blocks.encryption import ContentsCipher
 from qunfs.cluster import Cluster, fork_check
 from qunfs.cluster.credentials import superuser_of
 from qunfs.driver.client import QuClient
-from qunfs.driver.registers import open_registers
+from qunfs.driver.registers import Registers, open_registers
 from qunfs.fsck.findings import Fault, Kind, Report
+from qunfs.health import proofs
 from qunfs.health.replicas import as_suspect, of_blocks
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.evidence import Finding, Ground
@@ -31,6 +33,7 @@ _BAR_WIDTH: Final = 24
 
 
 _POST_S: Final = 15.0
+_LOSSES: Final = ("lost_files", "damaged_snapshots")
 
 
 def bar(what: str, done: int, total: int) -> str:
@@ -61,7 +64,11 @@ async def surveying(
             ContentsCipher(core.cluster.contents_key(client)),
             stack.enter_context(BlockInventory(core.cluster.n)),
         )
-        yield ReferenceScan(core, holders, seal, inventory, lambda *state: show(bar(*state)))
+        try:
+            yield ReferenceScan(core, holders, seal, inventory, lambda *state: show(bar(*state)))
+        finally:
+            if holders.blocks.cluster.servers == core.cluster.servers:
+                await proofs.keep(core, f"a command of {client}", map(of_blocks, holders.blocks.findings()))
 
 
 @asynccontextmanager
@@ -104,6 +111,32 @@ async def post_scrub(
     warn("status will not show this scrub: its result could not be stored at the replicas")
 
 
+async def _last_scrub(registers: Registers) -> notices.Notice:
+    return await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0}) or {}
+
+
+async def _post_losses(cluster: Cluster, client: str, losses: Mapping[str, int]) -> None:
+    """Raise counts in the published result of the last scrub, so that status shows them until the next one."""
+    if any(map(losses.get, _LOSSES)):
+        with trio.move_on_after(_POST_S), suppress(QunfsError):
+            async with open_registers(cluster, client=client) as registers:
+                last = await _last_scrub(registers)
+                fields = {name: last.get(name, kind()) for name, kind in scrubbing.NOTICE.items()}
+                raised = {name: max(count, fields[name]) for name, count in losses.items()}
+                await notices.post(registers, scrubbing.REGISTER, client, fields | raised)
+
+
+async def carry_losses(old: Cluster, new: Cluster, client: str) -> None:
+    """Publish at the new servers of a resize which losses the last scrub found, since a resize restores none."""
+    assert old.resize is not None
+    # The old servers admit only the key that has sealed them.  The other clients are needed to verify signatures.
+    sealed = replace(old, clients=(old.resize.seal, *old.clients), stamp=None)
+    with trio.move_on_after(_POST_S), suppress(QunfsError):
+        async with open_registers(sealed, client=old.resize.seal.name) as registers:
+            last = await _last_scrub(registers)
+        await _post_losses(new, client, {name: last.get(name, 0) for name in ("blocks", *_LOSSES)})
+
+
 async def post_collected(cluster: Cluster, client: str, done: garbage_collection.GcResult) -> None:
     """Publish for ``qunfs status`` how many bytes only snapshots retain, in a shared register on the replicas."""
     with trio.move_on_after(_POST_S), suppress(QunfsError):
@@ -115,7 +148,9 @@ async def check_copies(core: QuClient, client: str, repair: bool, show: Callable
     """Add missing block copies to fsck's report.  If this check fails, report that too, and keep the other results."""
     try:
         async with surveying(core, client, show) as survey:
-            scrubbing.add_to_report(report, await scrubbing.Scrub(survey, quick=True, dry_run=not repair).run())
+            done = await scrubbing.Scrub(survey, quick=True, dry_run=not repair).run()
+        scrubbing.add_to_report(report, done)
+        await _post_losses(core.cluster, client, {"blocks": done.blocks, "lost_files": len(done.lost)})
     except* LocalError as errors:
         report.faults.append(Fault(Kind.COPIES, 0, text=f"they cannot be counted: {main_error(errors)}", path="blocks"))
 

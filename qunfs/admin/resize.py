@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
-from qunfs.admin.contents import bar
+from qunfs.admin.contents import bar, carry_losses
 from qunfs.admin.membership_changes import reload_replicas
 from qunfs.admin.servers import running_here, start
 from qunfs.admin.session import OBJECTS_KEPT
@@ -356,7 +356,9 @@ async def check_snapshots(
     old, new = cluster.sets()
     source = _OldBlockServers(BlockClient(as_key(old, "seal")))
     try:
-        done = await _scrub(new, superuser_of(new, client, changes=True).name, source, show)
+        name = superuser_of(new, client, changes=True).name
+        await carry_losses(old, new, name)
+        done = await _scrub(new, name, source, show)
     except* LocalError as errors:
         steps = [f"check the snapshots at the new servers: {main_error(errors)}"]
     else:

@@ -10,6 +10,7 @@ import trio
 from qunfs.base.formatting import ways_out
 from qunfs.cluster import Cluster, fork_check
 from qunfs.driver.client import QuClient, open_client
+from qunfs.health import proofs
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects import REGISTRY
@@ -48,7 +49,10 @@ def run_as(
             service = MetadataService(core, loaded.n, secrets.randbits)
             await read_root(core, service, SUPERUSER, wait, on_progress)
             nursery.start_soon(_fail_when, lambda: core.waiting(timeout_s) is not None, core, timeout_s)
-            result = await work(core, service)
+            try:
+                result = await work(core, service)
+            finally:
+                await proofs.keep(core, f"a command of {name}", core.findings())
             nursery.cancel_scope.cancel()
         return result
 

@@ -80,6 +80,10 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     records, abandoned = view.mounts, [record for record, _ in view.killed_mounts]
     waiting, behind, litter = what_is_missing(status), older(status, records), littering(status, time.time_ns())
     suspected, rows = suspects(status, records, contents.suspects() if contents else ()), view.rows
+    for one in (*view.proofs, *view.accusations):
+        if not any(shown["proof"] and shown["server"] == one["server"] for shown in suspected):
+            suspected.append(one)
+    suspected.sort(key=lambda one: (one["server"], not one["proof"]))
     lost_bytes, releases = scan_reports.remembered(cluster), RunningReleases(status)
     if lost_bytes and waiting is None and view.has_client_keys:
         lost_bytes = scan_reports.still_noted(cluster, client, lost_bytes)

@@ -2,8 +2,10 @@
 
 import dataclasses
 import logging
+import math
 import os
 import signal
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -19,6 +21,7 @@ from qunfs.cluster import FILE_NAME, Cluster, fork_check
 from qunfs.cluster.credentials import missing_volume
 from qunfs.daemons.config_versions import ConfigVersionTracker
 from qunfs.daemons.mount_reports import FAILED, WAITING
+from qunfs.health import proofs
 from qunfs.health.replicas import as_suspect, of_blocks
 from qunfs.host import directory_tracking, mounts
 from qunfs.host.log_file import log_to_standard_error
@@ -36,6 +39,7 @@ if TYPE_CHECKING:
 
 RECORD_SECONDS: Final = 1.0
 """Interval between updates of the record that ``qunfs status`` reads, and so its delay in showing stalls."""
+_SHARE_AGAIN_S: Final = 30.0
 
 log = logging.getLogger("qunfs.mount")
 Announce = Callable[..., None]
@@ -110,7 +114,17 @@ async def keep_record(
             from qunfs.upkeep.mount_heartbeats import publish
 
             nursery.start_soon(publish, lambda: core.cluster, lambda: latest)
-        await _keep_local_record(cluster, core, own, blocks, note)
+        try:
+            await _keep_local_record(cluster, core, own, blocks, note)
+        finally:
+            await proofs.keep(core, latest.mountpoint, [*core.findings(), *_against_block_servers(core, blocks)])
+
+
+def _against_block_servers(core: "QuClient", blocks: "BlockClient | None") -> list[Finding]:
+    # The two clients reload cluster.toml separately, so a server's number may briefly mean different servers.
+    if blocks is None or blocks.cluster.servers != core.cluster.servers:
+        return []
+    return core.still_valid(map(of_blocks, blocks.findings()))
 
 
 async def _keep_local_record(
@@ -120,13 +134,13 @@ async def _keep_local_record(
     blocks: "BlockClient | None",
     on_record: Callable[[mounts.MountRecord], None],
 ) -> None:
-    shown, recorded = None, True
+    shown, recorded, share_at = None, True, 0.0
     versions, logged = ConfigVersionTracker(core), set[tuple[int, Ground, bool]]()
     while True:
         findings = await versions.judged(core.findings())
+        findings += (of_block_servers := _against_block_servers(core, blocks))
         waiting, statistics = core.waiting(), core.statistics()
         if blocks is not None:
-            findings = [*findings, *map(of_blocks, blocks.findings())]
             waiting, statistics = waiting or blocks.waiting(), {**blocks.statistics(), **statistics}
         _log_suspects(findings, logged)
         suspects = list(map(as_suspect, findings))
@@ -150,6 +164,13 @@ async def _keep_local_record(
             else:
                 recorded = True
         shown = now
+        # Judging takes time, in which a server may have been replaced.  New keys can also explain disputed MACs.
+        proven = {(one.server, one.ground) for one in findings if one.proof}
+        present = [one for one in core.findings() if (one.server, one.ground) in proven]
+        if proofs.note(core, record.mountpoint, present + of_block_servers, core.cluster.version == cluster.version):
+            share_at = 0.0
+        if time.monotonic() >= share_at:
+            share_at = math.inf if await proofs.share(core) else time.monotonic() + _SHARE_AGAIN_S
         await trio.sleep(RECORD_SECONDS)
 
 

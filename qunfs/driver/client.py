@@ -3,7 +3,7 @@
 import os
 import random
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from typing import Any, Final, cast
@@ -211,7 +211,19 @@ class QuClient(ClientNetworkDriver[Client]):
 
     def findings(self) -> list[Finding]:
         """Return the evidence of misbehaviour that this client has collected against each server."""
-        return self._client.findings()
+        return self.still_valid(self._client.findings())
+
+    def still_valid(self, findings: Iterable[Finding]) -> list[Finding]:
+        """Return the findings, except those against a server that has been rebuilt since."""
+        return [one for one in findings if one.last_ns >= self._client.incarnations.get(one.server, (0, 0))[1]]
+
+    def incarnations(self) -> list[int]:
+        """Return the number of each server's incarnation, as far as this client knows."""
+        return [self._client.incarnations.get(server, (0, 0))[0] for server in self._servers]
+
+    def contradicted(self, server: int) -> None:
+        """Record as evidence that a server's reply to :meth:`ask` has differed from that of b+1 others."""
+        self._client.contradicted(server)
 
     def reconciled(self, server: int) -> None:
         """Stop suspecting a server for MACs that failed to verify, because it only had a different cluster.toml."""

@@ -9,6 +9,7 @@ from qunfs.fsck.contents import ContentsCheck
 from qunfs.fsck.fault_detection import suspicions
 from qunfs.fsck.findings import FINDINGS_MAX, Fault, Kind, Report
 from qunfs.fsck.repairing import Repairs
+from qunfs.fsck.row_comparison import RowComparison
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.messages import StatusQuery, StatusReply
@@ -41,6 +42,8 @@ class Check:
     repair: bool = False
     on_progress: Callable[[str], None] = _silent
     open_folder: Callable[[Path], ContentStore] = ContentStore
+    on_contradiction: Callable[[int], None] = lambda _server: None
+    """Called with a replica's number as soon as it is proven to contradict the others."""
 
     async def run(self) -> Report:
         """Run the check, with repairs if ``repair`` is set.  Raise LocalError if too few replicas reply."""
@@ -114,6 +117,8 @@ class Check:
         report.replicas = census.states
         for obj, server, text in await census.contradictions():
             report.faults.append(Fault(Kind.REPLICA, obj, text=text, seen=(server,)))
+            self.on_contradiction(server)
+        await self._compare_rows(book, census, report)
         for server, why in sorted(census.failures.items()):
             report.notes.append(f"replica {server} was left out: {why}")
         for server in sorted(census.skipped):
@@ -136,6 +141,22 @@ class Check:
                 report.faults.append(Fault(Kind.REPLICA, 0, text=f"replica {finding.server}: {finding.text}"))
             else:
                 report.notes.append(f"replica {finding.server} is under suspicion: {finding.text}")
+
+    async def _compare_rows(self, book: ScanDatabase, census: Census, report: Report) -> None:
+        differing: dict[tuple[int, int], None] = {}
+
+        def found(obj: int, server: int) -> None:
+            self.on_contradiction(server)
+            if len(differing) < FINDINGS_MAX:
+                differing[obj, server] = None
+
+        comparison = RowComparison(self.replicas, self.quorums, census.answering, found)
+        await comparison.run((obj for (obj,) in book.each("SELECT id FROM object ORDER BY id")), self.on_progress)
+        for obj, server in differing:
+            text = f"replica {server} has other data than the others; a bad disk can be the cause, see: qunfs status"
+            report.faults.append(Fault(Kind.REPLICA, obj, text=text, seen=(server,), path=book.path(obj)))
+        for server in sorted(set(census.answering) - comparison.servers):
+            report.notes.append(f"replica {server} did not send all its data, so that was not compared")
 
     async def _report_possible_losses(
         self, book: ScanDatabase, lagging: LaggingReplicas, census: Census, report: Report

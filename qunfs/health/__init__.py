@@ -6,5 +6,6 @@ server can be spared.  Read :mod:`.codes` first.
 
 * ``status_queries.py`` and ``direct_queries.py`` fetch the replicas' status replies.
 * ``replicas.py`` interprets them.
+* ``proofs.py`` remembers the proofs against servers on this machine, and ``accusations.py`` shares them.
 * ``probe.py`` tests a real read and write.
 """

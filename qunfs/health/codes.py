@@ -54,7 +54,18 @@ class Code(Enum):
     DATA_DAMAGED = WARNING, METADATA, "check its disk, then run: qunfs rebuild DIR --server I --from-nothing"
     CLOCK_WRONG = WARNING, VOTES, "set its clock"
     LINK_BROKEN = WARNING, VOTES, "check the network between them, and their logs, before you stop a server"
-    SERVER_LIES = WARNING, VOTES | METADATA | BLOCKS, "replace it: qunfs server replace DIR I"
+    SERVER_LIES = (
+        WARNING,
+        VOTES | METADATA | BLOCKS,
+        "a bad disk can be the cause: check it, and run qunfs rebuild DIR --server I --from-nothing; "
+        "if it may have been broken into: qunfs server replace DIR I",
+    )
+    # It has no impact, or one malevolent client could block all maintenance.
+    SERVER_ACCUSED = (
+        WARNING,
+        NONE,
+        "confirm it with qunfs fsck DIR, then rebuild or replace the server; if the client lies, remove that",
+    )
     CONFIG_OUTDATED = WARNING, CONFIG, "bring it the newest cluster.toml, and run there: qunfs accept DIR FILE"
     CONFIG_FORKED = WARNING, CONFIG, "compare the files, and bring one of them to all machines"
     BLOCK_SERVER_DOWN = WARNING, VOTES | BLOCKS, "check the network, and the log of its replica"

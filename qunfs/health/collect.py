@@ -14,9 +14,9 @@ from qunfs.blocks.encryption import ContentsCipher
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
 from qunfs.driver.registers import open_registers
-from qunfs.health import direct_queries
+from qunfs.health import accusations, direct_queries, proofs
 from qunfs.health.probe import run_probe
-from qunfs.health.replicas import CLOSED, SEALED, ClusterStatus, cut_off, what_is_missing
+from qunfs.health.replicas import CLOSED, SEALED, ClusterStatus, cut_off, suspects, what_is_missing
 from qunfs.health.view import BlockServerStatus, ClusterView, ProbeResult, PublishedRecords, ResizeProgress, ResizeStage
 from qunfs.host import mounts
 from qunfs.net.tls import TlsIdentity
@@ -93,6 +93,11 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
                 if client is not None:
                     nursery.start_soon(_read_records, cluster, client, seconds, view.records, bool(view.probe))
             await trio.to_thread.run_sync(ask_replicas, abandon_on_cancel=True)
+        incarnations = view.status.incarnations()
+        proofs.remember(cluster, incarnations, suspects(view.status, ()))  # Replicas forget theirs when they restart.
+        view.proofs = proofs.recall(cluster, incarnations)
+        if client is not None and not what_is_missing(view.status):
+            view.accusations = await accusations.collect(cluster, client, incarnations, seconds)
         if client is not None and cluster.client(client).may_act_for_root and (listings := view.snapshots()):
             try:
                 with trio.move_on_after(seconds):

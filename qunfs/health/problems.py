@@ -62,8 +62,8 @@ def problems(view: ClusterView) -> list[Problem]:
         # The remedy for a killed mount contains a user's path, so do not substitute in it.
         return one if one.code is Code.MOUNT_KILLED else replace(one, remedy=remedy)
 
-    found = [*_of_resize(view), *_of_service(view), *_of_replicas(view), *_of_links(view.status), *_of_clients(view)]
-    found += _of_growth(view)
+    found = [*_of_resize(view), *_of_service(view), *_of_replicas(view), *_of_liars(view)]
+    found += [*_of_links(view.status), *_of_clients(view), *_of_growth(view)]
     if view.cluster.replicates_contents:
         found += [*_of_block_servers(view), *_of_quotas(view), *_of_scrub(view), *_of_upkeep(view)]
     return sorted(map(with_remedy, found), key=lambda one: -one.code.severity)
@@ -178,9 +178,16 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
                 is_stuck = code is Code.REPLICA_REBUILDING and server in stuck
                 yield Problem(code, server, f"{name}: {text}", detail, _CANNOT_FINISH if is_stuck else "")
     yield from (Problem(Code.CLOCK_SKEWED, who, text) for who, text in clocks.items() if who not in status.wrong_clocks)
-    liars = {suspect["server"] for suspect in replicas.suspects(status, view.mounts) if suspect["proof"]}
-    for server in sorted(liars.union(view.probe.liars if view.probe else ())):
+
+
+def _of_liars(view: ClusterView) -> Iterator[Problem]:
+    liars = {one["server"] for one in replicas.suspects(view.status, view.mounts, view.proofs) if one["proof"]}
+    liars.update(view.probe.liars if view.probe else ())
+    for server in sorted(liars):
         yield Problem(Code.SERVER_LIES, server, f"server {server}: proven to lie")
+    for server in sorted({one["server"] for one in view.accusations} - liars):
+        tellers = ", ".join(one["told_by"] for one in view.accusations if one["server"] == server)
+        yield Problem(Code.SERVER_ACCUSED, server, f"server {server}: lies or is damaged, according to {tellers}")
 
 
 def _of_links(status: ClusterStatus) -> Iterator[Problem]:

@@ -36,6 +36,11 @@ WORTH_TELLING_S: Final = 5.0
 STARTING: Final = "is starting, and waits until enough others have answered it"
 _CONNECTION_REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 Suspect = dict[str, Any]
+PROOF_FIELDS: Final[dict[str, type]] = {
+    **dict.fromkeys(("server", "incarnation", "count", "first", "last"), int),
+    **dict.fromkeys(("identity", "evidence", "text", "told_by"), str),
+}
+"""The fields of a stored or published proof against a server."""
 _UNPROVEN_SUFFIX: Final = "; unless the reporter lies"
 _LATEST_NS: Final = 1 << 62
 _GROUNDS: Final = {ground.value: ground for ground in (Ground.WRONG_DATA, Ground.MALFORMED)}
@@ -105,6 +110,13 @@ class ClusterStatus:
         """Return the highest number that at least one correct server must have claimed or exceeded, or else 0."""
         server = completing(self.cluster.quorums.exceeds_malevolent, sorted(claims, key=lambda one: -claims[one]))
         return 0 if server is None else claims[server]
+
+    def incarnations(self) -> list[int]:
+        """Return the latest incarnation of each server that at least one correct replica knows of, or else 0."""
+        return [
+            self.highest({teller: one.incarnation_of(server) for teller, one in self.replicas.items()})
+            for server in range(self.cluster.n)
+        ]
 
     def silent(self) -> list[int]:
         """Return the replicas that have not answered."""
@@ -296,6 +308,11 @@ def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
             yield client.name, answering & ~served
 
 
+def identity_of(cluster: Cluster, server: int) -> str:
+    """Return a text that tells a server from those that had its number before, or get it by replacement or resize."""
+    return f"{cluster.identity.hex()}/{cluster.label(server)}/{cluster.servers[server].replacement.hex()}"
+
+
 def as_suspect(finding: Finding) -> Suspect:
     """Convert evidence of a server's misbehaviour to the dict that mounts publish, with times in epoch seconds."""
     return {
@@ -329,9 +346,16 @@ def suspects(status: ClusterStatus, records: Sequence[MountRecord], others: Sequ
 def _reported_by_replicas(status: ClusterStatus) -> Iterator[Suspect]:
     """Yield the replicas' accusations of each other, merged by accused server and kind of evidence."""
     reports: dict[tuple[int, Ground], dict[int, tuple[int, int, int]]] = {}
+    # An incarnation's number is the time just after its start, in microseconds.  Earlier lies were about other data.
+    began_ns = {server: 1000 * number for server, number in enumerate(status.incarnations())}
     for reporter, one in status.replicas.items():
         for server, name, times, first, last in one.suspects:
-            if name in _GROUNDS and 0 <= server < status.cluster.n and times > 0 and 0 <= first <= last < _LATEST_NS:
+            if (
+                name in _GROUNDS
+                and times > 0
+                and 0 <= first <= last
+                and began_ns.get(server, _LATEST_NS) <= last < _LATEST_NS
+            ):
                 reports.setdefault((server, _GROUNDS[name]), {})[reporter] = (times, first, last)
     for (server, ground), by_reporter in reports.items():
         proof = is_vouched_for(status.cluster.quorums, server, by_reporter)

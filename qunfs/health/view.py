@@ -8,7 +8,7 @@ from qunfs.base.formatting import counted
 from qunfs.blocks.messages import CatalogRow, Usage
 from qunfs.blocks.names import SEALED_BYTES_MAX
 from qunfs.cluster import Cluster
-from qunfs.health.replicas import ClusterStatus
+from qunfs.health.replicas import ClusterStatus, Suspect
 from qunfs.host.mounts import MountRecord
 from qunfs.snapshots.catalog import CatalogEntry, believed
 from qunfs.upkeep.notices import Notice
@@ -91,6 +91,10 @@ class ClusterView:
     inconsistent_snapshot: CatalogEntry | None = None
     """The newest snapshot, if it is not crash-consistent."""
     has_lost_namespace: bool = False
+    proofs: list[Suspect] = field(default_factory=list)
+    """The proofs against servers that this machine remembers."""
+    accusations: list[Suspect] = field(default_factory=list)
+    """The proofs that clients claim to have."""
 
     @property
     def cluster(self) -> Cluster:

@@ -96,6 +96,11 @@ class ReplicaStatus:
         """Return whether the replica knows of an earlier start of a server."""
         return any(self._incarnations.get(server, ()))
 
+    def incarnation_of(self, server: int) -> int:
+        """Return the number of the latest incarnation of a server that the replica has confirmed."""
+        number = (self._incarnations.get(server) or [0])[0]
+        return number if type(number) is int else 0
+
     def has_lost_data(self, own_number: int) -> bool:
         """Return whether the replica may ever have lost updates that it had accepted."""
         incarnation = self._incarnations.get(own_number) or [0]

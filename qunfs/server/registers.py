@@ -48,6 +48,11 @@ def _confined_prefixes(cluster: Cluster) -> dict[int, bytes]:
     return {client.index: f"mounts/{client.name}/".encode() for client in cluster.clients if client.volume}
 
 
+def _owners(cluster: Cluster) -> dict[bytes, int]:
+    """Map the register with each client's proofs against servers to that client, so that no other can erase them."""
+    return {f"mounts/{client.name}/proofs".encode(): client.index for client in cluster.clients}
+
+
 class RegisterService:
     """The handler of requests to read and write registers, which are small named values outside the file system.
 
@@ -55,7 +60,7 @@ class RegisterService:
     """
 
     def __init__(self, cluster: Cluster, server: int, durability: Durability) -> None:
-        self._cluster, self._confined = cluster, _confined_prefixes(cluster)
+        self._cluster, self._confined, self._owners = cluster, _confined_prefixes(cluster), _owners(cluster)
         self._durability: Durability = durability
         self._directory = cluster.registers_directory(server)
         self._rows: DiskRows | None = None
@@ -111,7 +116,7 @@ class RegisterService:
 
     def take_over(self, cluster: Cluster) -> None:
         """Switch to the rights and keys of a new cluster configuration."""
-        self._cluster, self._confined = cluster, _confined_prefixes(cluster)
+        self._cluster, self._confined, self._owners = cluster, _confined_prefixes(cluster), _owners(cluster)
         if self._server is not None:
             self._server = self._serve(self._server.table)
 
@@ -127,17 +132,14 @@ class RegisterService:
         self._close_files()
 
     def _reply(self, client: int, payload: bytes, now: float, wall_ns: int) -> bytes:
-        own_prefix = self._confined.get(client)
-        if own_prefix is not None:
-            kind, number, key, _, _ = parse_request_untrusted(payload)
-            if kind != READ and not key[VARIANT_BYTES:].startswith(own_prefix):
+        kind, number, key, _, _ = parse_request_untrusted(payload)
+        name = key[VARIANT_BYTES:]
+        if kind != READ:
+            if not name.startswith(self._confined.get(client, b"")) or self._owners.get(name, client) != client:
                 return pack_reply(number, READ_ONLY)
-        if self._cluster.resize is not None:
-            kind, number, key, _, _ = parse_request_untrusted(payload)
-            if kind != READ and not key[VARIANT_BYTES:].startswith(_OWN_PREFIXES):
+            if self._cluster.resize is not None and not name.startswith(_OWN_PREFIXES):
                 return pack_reply(number, CANNOT_MOVE)
         if self._rows is None or self._server is None:
-            kind, number, _, _, _ = parse_request_untrusted(payload)
             if now < self._reopen_at:
                 return pack_reply(number, OUT_OF_ORDER)
             if not self._directory.exists():

@@ -17,6 +17,7 @@ from qunfs.resize.blocks import BlockMover
 from tests.support.intruder import OPERATOR, Forger, directory, some_id
 from tests.support.resizing import resized_by_command
 from tests.support.snapshot_cluster import remove_all, running
+from tests.support.upkeep_cluster import User
 
 pytestmark = pytest.mark.full
 
@@ -69,6 +70,19 @@ def test_false_snapshots_do_not_stop_a_resize():
         assert named == {name.hex()[:12] for name in damaged}
         site.wreck()
         assert site.then(taken) == before
+
+
+def test_lost_files_that_fsck_has_found_are_still_known_afterwards():
+    def problems():
+        return [one["code"] for one in site.json("status")["problem_details"]]
+
+    with running(0) as site, resized_by_command(site) as resize:
+        site.do(User.write, b"lost", b"contents")
+        site.do(User.empty_server, 0)
+        site.json("fsck", code=4)
+        assert "FILES_UNREADABLE" in problems()
+        resize(0)
+        assert "FILES_UNREADABLE" in problems()
 
 
 def test_a_check_that_runs_into_a_quota_keeps_the_old_servers_for_another_client(monkeypatch):

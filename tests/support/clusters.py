@@ -9,11 +9,14 @@ from itertools import count
 from pathlib import Path
 from typing import Any
 
+import trio
+
 from qunfs import cluster
 from qunfs.bench import system
 from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster
 from qunfs.cluster.config_updates import add_client
+from qunfs.driver.registers import open_registers
 from qunfs.host import mounts, processes
 from tests.support.programs import done, qunfs
 
@@ -92,6 +95,21 @@ def running(directory: Path, read_only: str = "", **options: Any) -> Iterator[Cl
         made = add_client(directory, read_only, rights="ro")
     with started(made, range(made.n)):
         yield made
+
+
+def forget_proofs(made: Cluster) -> None:
+    """Erase the proofs that earlier tests have left in a shared cluster, which is cheaper than a rebuild."""
+
+    async def erase(client: str) -> None:
+        async with open_registers(made, client=client) as registers:
+            await registers.write(f"mounts/{client}/proofs", b"")
+
+    if files := list(made.run_directory.glob("proof-*.json")):
+        for file in files:
+            file.unlink()
+        for client in made.clients:
+            if client.rights == "rw":
+                trio.run(erase, client.name)
 
 
 def status(made: Cluster) -> dict[str, object]:

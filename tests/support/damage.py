@@ -21,6 +21,7 @@ from qunfs.protocol.model.messages import (
     Listed,
     Query,
     QueryReply,
+    QueryResult,
     Roll,
     RollReply,
     Shown,
@@ -29,6 +30,7 @@ from qunfs.protocol.model.messages import (
     StatusReply,
 )
 from qunfs.protocol.model.operation import Code
+from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import threshold
 from tests.support.local_qu import START_NS, LocalQu, State
 from tests.support.metadata import ROOT_USER, MetadataClient, house_on
@@ -54,6 +56,8 @@ class AllAlike:
 
     async def ask(self, server, question, timeout_s):
         assert timeout_s > 0
+        if isinstance(question, Query) and question.items[0].operation:
+            return QueryReply((QueryResult(Code.OK, (VERSION,), pack(([], None)), ()),) * len(question.items))
         if isinstance(question, Query):
             head = method(self.heads.get(server, VERSION), question.items[0].objects, (ZERO_TIMESTAMP,))
             result = SimpleNamespace(code=Code.OK, histories=[Shown(ReplicaHistory((head,)), b"")])

@@ -2,7 +2,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.support.clusters import temporary_replicas
+from tests.support.clusters import forget_proofs, temporary_replicas
 from tests.support.upkeep_cluster import UpkeepCluster, User, patient_status
 
 __all__ = ["patient_status"]
@@ -16,6 +16,7 @@ def shared() -> Iterator[UpkeepCluster]:
 
 @pytest.fixture
 def house(shared: UpkeepCluster) -> UpkeepCluster:
-    """The shared cluster, emptied of files and blocks."""
+    """The shared cluster, emptied of files, blocks and proofs."""
     shared.do(User.clear)
+    forget_proofs(shared.cluster)
     return shared

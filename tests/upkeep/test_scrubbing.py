@@ -62,6 +62,9 @@ def test_a_liar_is_named_and_others_step_in(house: UpkeepCluster, kind: str) -> 
         assert total(house.json("contents scrub", code=4), "good") >= 3 * 4
     assert (done["short"], done["lost"]) == (0, [])
     assert (server, "scrub (client-1)") in [(s["server"], s["told_by"]) for s in house.json("status")["suspects"]]
+    house.json("contents scrub")  # It finds nothing, but must not erase the proof.
+    liars = [one["server"] for one in house.json("status")["problem_details"] if one["code"] == "SERVER_LIES"]
+    assert liars == [server] * (kind == "wrong")
 
 
 def test_a_dump_and_its_blocks_move_to_a_cluster_of_another_size(house: UpkeepCluster, tmp_path: Path) -> None:

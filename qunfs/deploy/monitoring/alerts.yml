@@ -234,4 +234,4 @@ groups:
         annotations:
           problem: SERVER_LIES
           summary: A mount has proof that server {{ $labels.server }} lies.
-          description: See the evidence in qunfs status, then run qunfs server replace.
+          description: A bad disk can be the cause. See qunfs status, then rebuild or replace the server.

@@ -35,6 +35,10 @@ class Renewals:
         """The incarnations that a quorum reported at the last :meth:`give_up`, unchanged since ``_since``."""
         self._since = 0.0
 
+    def known(self, server: int) -> int:
+        """Return the number of a server's incarnation."""
+        return self._known[server]
+
     def connected(self, server: int) -> None:
         """Reset a server's report on a new connection.  If it knows of new incarnations, it sends them first."""
         self._told[server] = self._first

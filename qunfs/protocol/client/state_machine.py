@@ -129,6 +129,8 @@ class Client:
         self._known: set[int] = set()
         """The servers that have been connected at least once."""
         self._renewals = Renewals(quorums)
+        self.incarnations: dict[int, tuple[int, int]] = {}
+        """Map from each rebuilt server to its incarnation's number, and the wall time when the client learnt of it."""
         self._next_ticket = 1
         self._works: dict[int, _RunningOperation] = {}
         self._by_phase: dict[Phase, _RunningOperation] = {}
@@ -238,6 +240,7 @@ class Client:
         context.cache = HistoryCache(quorums, self._trust, self._objects_kept)
         context.planner = Planner(quorums, context.cache, context.identity, self._trust)
         context.shortage, self._renewals, self._known = Shortage(quorums), Renewals(quorums), set()
+        self.incarnations.clear()
         under_way, self._by_phase = self._by_phase, {}
         for phase, work in under_way.items():
             work.phase = None
@@ -294,7 +297,9 @@ class Client:
         """Discard all cached histories and replies, because the known incarnations have changed."""
         self.counters["renewals"] += 1
         while self._renewals.begun:
-            self._trust.relived(self._renewals.begun.pop())
+            server = self._renewals.begun.pop()
+            self._trust.relived(server)
+            self.incarnations[server] = self._renewals.known(server), self.wall_ns
         self._context.cache.clear()
         self.rpc.begin_anew(self._renewals.apart, now)
         self._trust.reached(self.rpc.reachable)
@@ -302,6 +307,10 @@ class Client:
     def malformed(self, server: int, why: str) -> None:
         """Record as evidence against a server that :meth:`receive` raised MalformedMessage for its message."""
         self._trust.malformed(server, why)
+
+    def contradicted(self, server: int) -> None:
+        """Record as evidence against a server that the caller has seen it answer differently from b+1 others."""
+        self._trust.contradicted(1 << server)
 
     def findings(self) -> list[Finding]:
         """Return the evidence of misbehaviour that this client has collected against each server."""

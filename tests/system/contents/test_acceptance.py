@@ -19,6 +19,7 @@ from qunfs.blocks.client import BlockClient
 from qunfs.blocks.encryption import ContentsCipher
 from qunfs.blocks.names import BLOCK_BYTES, name_of
 from qunfs.host import mounts
+from tests.support.clusters import forget_proofs
 from tests.support.guest_tree import digests
 from tests.support.programs import eventually
 from tests.support.replicated_cluster import FULL, kill, run, running, start, status
@@ -145,6 +146,7 @@ def test_liars_change_nothing_and_are_named(machines, desk, tmp_path, liar, kind
         eventually(read_on_until_named)
         assert {server for server, _ in named()} == {liar}
     require_running(machines.cluster, [liar])
+    forget_proofs(machines.cluster)
 
 
 def await_random_moment(program, dots):

@@ -22,7 +22,7 @@ from qunfs.bench.workloads.postmark.postmark import Counts
 from qunfs.cli.status import status
 from qunfs.cluster import Cluster
 from qunfs.host import mounts, processes
-from tests.support.clusters import running
+from tests.support.clusters import forget_proofs, running
 from tests.support.programs import needs_fuse
 
 pytestmark = pytest.mark.long
@@ -87,6 +87,7 @@ def test_postmark_counts_right_and_the_liar_is_named(
     mountpoint, scratch = tmp_path / "m", tmp_path / "s"
     mountpoint.mkdir()
     scratch.mkdir()
+    forget_proofs(six)
     processes.stop(six, [LIAR])
     processes.start_and_wait(six, [LIAR], ["--kind", kind, *ASYNC], module="qunfs.adversary.malevolent")
     command = [sys.executable, "-m", "qunfs.cli.main", "mount", str(six.directory), str(mountpoint)]

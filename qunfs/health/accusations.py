@@ -1,0 +1,58 @@
+"""The proofs that clients publish for other machines, each client in a register that only it may write.
+
+Nobody can verify them, and a client may lie.  So they are shown, but make no server count as faulty.
+"""
+
+from collections.abc import Sequence
+from contextlib import suppress
+
+import trio
+
+from qunfs.cluster import Cluster
+from qunfs.driver.registers import Registers
+from qunfs.health.replicas import PROOF_FIELDS, Suspect, hearsay, identity_of
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.registers.variants import u_dissemination
+from qunfs.upkeep import notices
+
+
+async def publish(cluster: Cluster, client: str, incarnations: Sequence[int], proofs: Sequence[Suspect]) -> None:
+    """Add proofs to a client's register, which its other machines may use too.  May raise QunfsError."""
+    registers = Registers(cluster, u_dissemination(cluster.t), client)
+    async with registers.running(connect_s=0):
+        there = await _read(registers, client, incarnations)
+        if new := [notices.shaped(one, PROOF_FIELDS) for one in proofs if one["server"] not in there]:
+            await notices.post(registers, _register(client), client, {"proofs": [*there.values(), *new]})
+
+
+async def collect(cluster: Cluster, client: str, incarnations: Sequence[int], seconds: float) -> list[Suspect]:
+    """Return the accusations of all clients that can be read in time."""
+    registers, found = Registers(cluster, u_dissemination(cluster.t), client), list[Suspect]()
+
+    async def read(name: str) -> None:
+        with suppress(QunfsError):
+            found.extend(hearsay(list((await _read(registers, name, incarnations)).values()), f"client {name}"))
+
+    async with registers.running(connect_s=0), trio.open_nursery() as nursery:
+        nursery.cancel_scope.deadline = trio.current_time() + seconds
+        for one in cluster.clients:
+            nursery.start_soon(read, one.name)
+    return sorted(found, key=lambda one: one["told_by"])
+
+
+async def _read(registers: Registers, client: str, incarnations: Sequence[int]) -> dict[int, Suspect]:
+    """Return a client's well-formed accusations of the servers' present incarnations, by server."""
+    notice = await notices.read(registers, _register(client), {"proofs": list})
+    told = notice["proofs"] if notice and notice["client"] == client else ()
+    present = {(server, identity_of(registers.cluster, server), number) for server, number in enumerate(incarnations)}
+    return {
+        one["server"]: one
+        for one in (notices.shaped(one, PROOF_FIELDS) for one in told)
+        if one
+        and (one["server"], one["identity"], one["incarnation"]) in present
+        and notices.is_past(max(one["first"], one["last"]))
+    }
+
+
+def _register(client: str) -> str:
+    return f"mounts/{client}/proofs"

@@ -1,0 +1,127 @@
+"""Proofs against servers are remembered until the server is rebuilt, and reach other machines."""
+
+import os
+import shutil
+from dataclasses import replace
+
+import pytest
+import trio
+
+from qunfs import cluster
+from qunfs.cluster import resizing
+from qunfs.driver.registers import OperationRefused, open_registers
+from qunfs.health import direct_queries, proofs
+from qunfs.health.replicas import ClusterStatus, suspects
+from qunfs.host import mounts, processes
+from qunfs.protocol.model.quorum import threshold
+from tests.support.clusters import ASYNC, mounted, running
+from tests.support.commands import here, told
+from tests.support.programs import eventually, needs_fuse
+
+PROOF = {"server": 2, "proof": True, "evidence": "wrong-answer", "count": 1, "first": 1.5, "last": 2.5}
+PROOF |= {"text": "t", "told_by": "/m"}
+STORED = (
+    '{"server": 2, "incarnation": 0, "count": 1, "first": 1, "last": 2, "identity": "%s/2/", '
+    '"evidence": "wrong-answer", "text": "t", "told_by": "/m"}'
+)
+FIRST, REBUILT = [0] * 6, [0, 0, 10_000_000, 0, 0, 0]
+
+
+@pytest.fixture
+def made(tmp_path):
+    made = cluster.create(tmp_path / "c")
+    assert proofs.remember(made, FIRST, [PROOF, PROOF | {"server": 3, "proof": False}])
+    return made
+
+
+def accused(made, incarnations=FIRST):
+    return [one["server"] for one in proofs.recall(made, incarnations)]
+
+
+def test_a_proof_is_stored_once_in_a_fixed_format(made):
+    assert not proofs.remember(made, FIRST, [PROOF | {"count": 2}])
+    assert (made.run_directory / "proof-2.json").read_text() == STORED % made.identity.hex()
+
+
+def test_a_rebuild_ends_a_proof_for_good(made):
+    assert (accused(made), accused(made, REBUILT), accused(made)) == ([2], [], [])
+    assert proofs.remember(made, REBUILT, [PROOF])
+    assert accused(made, REBUILT) == accused(made) == [2], "it stays while no replica answers"
+
+
+def test_a_replacement_ends_a_proof_and_new_keys_do_not(made):
+    def changed(**fields):
+        return replace(made, servers=tuple(replace(one, **fields) for one in made.servers))
+
+    assert (accused(changed(replacement=b"new")), accused(changed(mac_public=b"new"))) == ([], [2])
+
+
+def test_a_proof_stays_with_its_server_in_a_resize(made):
+    assert list(map(accused, resizing.begin(made.directory, threshold(1), None).sets())) == [[2], []]
+    assert accused(resizing.end(made.directory, switch=False)) == [2]
+
+
+@pytest.mark.parametrize("text", ["", "[]", '{"server": 2}', STORED.replace("0", "1e999")])
+def test_a_damaged_file_is_replaced(made, text):
+    (made.run_directory / "proof-2.json").write_text(text)
+    assert accused(made) == []
+    assert proofs.remember(made, FIRST, [PROOF])
+
+
+def test_it_takes_more_than_b_replicas_to_report_a_rebuild(made):
+    lives = {"lives": [(number, 1) for number in REBUILT]}
+    assert [ClusterStatus(made, [lives] * count).incarnations() for count in (1, 2)] == [FIRST, REBUILT]
+
+
+def test_replicas_do_not_accuse_a_rebuilt_server_of_earlier_lies(made):
+    def found(last_s):
+        answer = {"lives": [(number, 1) for number in REBUILT], "suspects": [(2, "wrong-data", 1, 1, last_s * 10**9)]}
+        return len(suspects(ClusterStatus(made, [answer] * 2), []))
+
+    assert (found(9), found(11)) == (0, 1)
+
+
+def problems_in(directory, *options):
+    report = told("status", directory, *options)
+    return [(one["code"], one["server"]) for one in report["problem_details"]], report["faults_left"]
+
+
+@pytest.mark.full
+@needs_fuse
+def test_a_flipped_bit_is_known_everywhere_until_the_rebuild(tmp_path, monkeypatch):
+    monkeypatch.setattr(direct_queries, "TIMEOUT_S", 60.0)
+    with running(tmp_path / "c", clients=2) as made:
+        c, other, admin = made.directory, tmp_path / "other", tmp_path / "admin"
+        for machine in (other, admin):
+            shutil.copytree(c / "clients", machine / "clients")
+            shutil.copy(c / "cluster.toml", machine)
+        with mounted(c, tmp_path / "m") as m:
+            os.symlink("MARKER-0", m / "link")
+            server = (m / "link").lstat().st_ino % 6
+        processes.stop(made, [server])
+        database = made.data_directory(server) / "data.mdb"
+        database.write_bytes(database.read_bytes().replace(b"MARKER-0", b"MARKER-1"))
+        processes.start_and_wait(made, [server], ASYNC)
+        eventually(lambda: problems_in(c), ([], 1).__eq__)
+        lies, is_accused = ([("SERVER_LIES", server)], 0), ([("SERVER_ACCUSED", server)], 1)
+
+        with mounted(other, m, "--client", "client-2"):
+            assert os.readlink(m / "link") == "MARKER-0"
+        assert (problems_in(other), problems_in(c)) == (lies, is_accused)
+
+        async def erase():
+            async with open_registers(made, client="client-1") as registers:
+                await registers.write("mounts/client-2/proofs", b"")
+
+        with pytest.raises(OperationRefused):
+            trio.run(erase)
+        assert [one["path"] for one in told("fsck", admin)["faults"] if one["path"]] == ["/link"]
+        assert problems_in(admin) == lies
+
+        with mounted(c, m):
+            assert os.readlink(m / "link") == "MARKER-0"
+            eventually(lambda: accused(made), [server].__eq__)
+            assert here("rebuild", c, "--server", server, "--from-nothing")[0] == 0
+            eventually(lambda: [one for one in mounts.records(made)[0].suspects if one["proof"]], [].__eq__)
+        for machine in (c, other, admin):
+            eventually(lambda machine=machine: problems_in(machine), ([], 1).__eq__)
