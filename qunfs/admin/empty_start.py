@@ -1,8 +1,8 @@
-"""Decide whether a server may start without its data.
+"""Tell a command in advance whether a server without its data could be rebuilt.
 
-Such a server is rebuilt from a quorum of the others, and counts as faulty until then.  If too many start empty, none
-can be rebuilt, and their old data is no longer accepted, even if its disk was merely unmounted.  Unlike the check
-before stopping a server (:mod:`qunfs.health.stop_safety`), this one must let a new cluster start.
+A replica protects itself: it waits until the others can rebuild it (:mod:`qunfs.protocol.replica.startup`).  This check
+lets commands fail at once instead, before they have created or set aside anything.  Unlike the check before stopping a
+server (:mod:`qunfs.health.stop_safety`), it must let a new cluster start.
 """
 
 import shlex
@@ -59,13 +59,13 @@ def require_spare(loaded: Cluster, fresh: Sequence[int], others: Sequence[int]) 
         )
     raise LocalError(
         f"{who} {'has' if len(fresh) == 1 else 'have'} no data any more, {limit}: bring the data back if "
-        "a disk is merely not mounted; otherwise load a dump into a new cluster"
+        "a disk is merely not mounted; otherwise save the rest with: qunfs dump DIR FILE --salvage"
     )
 
 
 def rebuilding(status: ClusterStatus) -> list[int]:
     """Return the replicas that are rebuilding, or may be about to."""
-    return status.those(lambda one: one.stage in (StartupStage.ANNOUNCING, StartupStage.REBUILDING))
+    return status.those(lambda one: one.lacks_data or one.stage in (StartupStage.ANNOUNCING, StartupStage.REBUILDING))
 
 
 def require_redundancy(cluster: Cluster, server: int) -> None:

@@ -68,12 +68,12 @@ def run(
 
 
 def _open(cluster: Cluster, server: int, durable: bool) -> BlockStore:
-    """Open the store.  Record a data loss if the directory is new, but this server or its predecessor had blocks."""
+    """Open the store.  Record a data loss if the directory is new, but this server has had blocks."""
     directory = cluster.blocks_directory(server)
     marker = cluster.blocks_marker(server)
     is_new = not (directory / folder.FILE_NAME).exists()
     store = BlockStore(directory, cluster.identity, durable)
-    if is_new and (marker.exists() or cluster.servers[server].replacement):
+    if is_new and marker.exists():
         store.losses.note(f"{directory} is empty, but this server has had blocks")
     with contextlib.suppress(OSError):
         marker.touch()

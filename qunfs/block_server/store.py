@@ -35,6 +35,7 @@ from qunfs.blocks.messages import (
     Usage,
 )
 from qunfs.blocks.names import NAME_BYTES, name_of
+from qunfs.cluster.model import LOSS_NOTICE
 from qunfs.protocol.model.change_feed_pages import ChangeFeedPage, ChangeLog
 from qunfs.protocol.model.errors import StorageError
 
@@ -196,6 +197,9 @@ class BlockStore:
         self._folder.require(*_DATABASES)
         self._catch_up()
         self._cut_to_segments()
+        if (notice := self._directory / LOSS_NOTICE).exists():
+            self.losses.note(f"the replica has lost its data, so {self._directory} may lack blocks too")
+            notice.unlink()
         return StoreHealth(self._clock(), self.losses.count(), self._pins.dropped)
 
     def usage(self) -> Usage:

@@ -38,6 +38,9 @@ ID_MAX: Final = 2**32 - 2
 FRESH: Final = "new"
 """Subdirectory of a server's or client's directory in which new keys are staged until they replace the old ones."""
 
+LOSS_NOTICE: Final = "check-for-losses"
+"""Empty file in a blocks directory, by which a replica tells its block server that the server has lost data."""
+
 WAITING: Final = "cards"
 """Subdirectory in which each card's private keys wait until an accepted cluster.toml names them."""
 

@@ -111,7 +111,6 @@ def _load_types(cluster: "Cluster", server: int) -> None:
 
 def be_replica(request: ServeRequest) -> int:
     """Run a replica until SIGTERM or SIGINT, and return the exit code."""
-    from qunfs.admin import empty_start
     from qunfs.cluster import fork_check, load
     from qunfs.daemons.loopback_check import loopback_warnings
     from qunfs.host import directory_tracking, processes
@@ -130,16 +129,12 @@ def be_replica(request: ServeRequest) -> int:
     cluster = processes.set_to_serve(cluster, request.server)
     cluster.data_directory(request.server)  # This raises LocalError if the cluster has no such server.
     with processes.registered(cluster, request.server):
-        from qunfs.server import service
+        from qunfs.server import disk_checks, service
 
         throttle = log_to_standard_error()
         cluster = fork_check.checked(cluster).require_set(cluster.server_set)
         directory_tracking.hold(cluster.run_directory)
-        if not empty_start.has_data(cluster, request.server):
-            has_lost_data = empty_start.require_may_start_empty(cluster, [request.server])
-            if has_lost_data and cluster.replicates_contents:
-                # Recreate the marker that shows that this server has had blocks: it may have been on the lost disk.
-                cluster.blocks_marker(request.server).touch()
+        disk_checks.require_own_disk(cluster.data_directory(request.server), request.server)
         _load_types(cluster, request.server)
         for warning in loopback_warnings(cluster, [request.server]):
             logging.getLogger("qunfs.server").warning("%s", warning)

@@ -7,15 +7,17 @@ import shlex
 import signal
 import time
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from types import MappingProxyType
 from typing import Any, Final
 
 from qunfs import native
 from qunfs.base import garbage_collection
+from qunfs.base.paths import sync_directory
 from qunfs.base.system_errors import explained
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.history import link_of
+from qunfs.cluster.model import LOSS_NOTICE
 from qunfs.cluster.reload_check import renewed_servers
 from qunfs.cluster.resize_gate import ResizeGate
 from qunfs.cluster.watcher import ConfigWatcher
@@ -38,6 +40,7 @@ from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.registers.messages import is_about_registers
 from qunfs.server.checkpoints import CheckpointScheduler
 from qunfs.server.compaction import CompactionScheduler
+from qunfs.server.disk_checks import is_unmounted
 from qunfs.server.fair_scheduler import FairScheduler
 from qunfs.server.lmdb_rows import Durability
 from qunfs.server.peer_links import QUEUED_FOR_PEER_MAX as QUEUED_FOR_PEER_MAX
@@ -148,6 +151,7 @@ class Service:
         self._checkpoints_seen = -1
         self._waits_for_space = False
         self._logged_unacknowledged = False
+        self._logged_lack = False
         self._batches = 0
         self._frames = 0
         self._bytes_closed = 0
@@ -159,10 +163,23 @@ class Service:
         """The cluster configuration currently in use."""
         return self._cluster
 
-    def begin(self) -> None:
-        """Start the handshake that checks with the peers for lost data.  Raises Outdated."""
+    def begin(self, has_run: bool = False) -> None:
+        """Start the handshake that checks with the peers for lost data.  Raises Outdated.
+
+        ``has_run`` means that the server is not new, even if its store is empty.
+        """
         self._check_replacement()
+        self._replica.has_run, self._replica.on_loss = has_run, self._report_lost_blocks
         self._replica.begin()
+
+    def _report_lost_blocks(self) -> None:
+        """Tell the block server that it may lack blocks: they may have been on the disk that was lost, or is old."""
+        if self._cluster.replicates_contents:
+            notice = self._cluster.blocks_directory(self._server) / LOSS_NOTICE
+            with suppress(OSError):  # A block server with such a disk reports a problem of its own.
+                notice.parent.mkdir(mode=0o700, exist_ok=True)
+                notice.touch()
+                sync_directory(notice.parent)
 
     def _check_replacement(self) -> None:
         """Raise Outdated if the data belongs to the server that this one replaces."""
@@ -236,6 +253,8 @@ class Service:
         self._answer(self._replica.sweep(time.monotonic(), time.time_ns()))
         self._others.keep_up()
         self._log_unacknowledged_start()
+        if self._replica.lacks_data:
+            self._await_disk()
         # Poll for the next cluster.toml, which ends the resize.
         if self._cluster.resize is not None and self._watcher.is_due(self._cluster):
             self._report_reload(self._watcher.reload(self._cluster))
@@ -358,6 +377,20 @@ class Service:
         if self._durability == "sync" and now - self._marked >= MARK_EVERY_S:
             self._marked = now
             self._answer(self._replica.mark_time(now))
+
+    def _await_disk(self) -> None:
+        """Log once why the server waits.  Raise StorageError once it has another disk, to be started with that."""
+        directory = self._cluster.data_directory(self._server)
+        if not self._store.is_in(directory):
+            raise StorageError(f"{directory} has changed while the server waited for its data: start it again")
+        if not self._logged_lack:
+            self._logged_lack = True
+            log.warning(
+                "%s is %s: server %d waits until the others can rebuild it; if its own disk exists, put that there",
+                directory,
+                "empty" if self._replica.lacks_data == "empty" else "an older copy",
+                self._server,
+            )
 
     def _log_unacknowledged_start(self) -> None:
         """Log once when too few peers acknowledge how recent this server's data is, and once when enough do again."""
@@ -572,6 +605,7 @@ class Service:
             "frames": self._frames,
             "fsyncs": self._store.fsyncs + self.registers.fsyncs(),
             "damaged_objects": len(self._store.damaged),
+            **({} if self._store.is_in(self._store.location) else {"files_deleted": True}),
             "accepted_loss": self._store.note(ACCEPTED_LOSS) != b"",
             **self.compaction.status(),
             **self._store.census(),
@@ -656,7 +690,7 @@ def _run_once(
         service.on_reload = carried.on_reload
         if carried.on_service is not None:
             carried.on_service(service)
-        service.begin()
+        service.begin(is_unmounted(cluster.data_directory(server), accept_loss))
         service.listen()
         garbage_collection.collect_rarely()
         clean = False

@@ -80,6 +80,18 @@ class ReplicaStore(VersionStore):
         return self._disk
 
     @property
+    def location(self) -> Path:
+        """Present path of the data directory.  It is found through the lock file, because it may have been moved."""
+        return Path(os.readlink(f"/proc/self/fd/{self._lock}")).parent
+
+    def is_in(self, directory: Path) -> bool:
+        """Return whether a directory holds the open database and a log, so that a restart there would find the data."""
+        try:
+            return self._disk.table.is_at((directory / "data.mdb").resolve()) and (directory / "journal").exists()
+        except OSError:
+            return False
+
+    @property
     def fsyncs(self) -> int:
         """Number of flushes to disk since the store was opened."""
         return self._disk.fsyncs
@@ -144,8 +156,7 @@ class ReplicaStore(VersionStore):
                 self._disk.sync()
             self._disk.close()
             if clean:
-                # Find the directory through the lock file, because it may have been moved.
-                _remove_mark(Path(os.readlink(f"/proc/self/fd/{self._lock}")).parent)
+                _remove_mark(self.location)
         finally:
             self._disk.close()
             os.close(self._lock)

@@ -1,4 +1,4 @@
-"""Whoever starts a server without its data passes the same rule, also where no client's keys are."""
+"""Commands refuse to start a server that could not be rebuilt, also where no client's keys are."""
 
 import shutil
 
@@ -41,8 +41,6 @@ def test_a_second_server_does_not_start_empty_so_its_disk_can_come_back(tmp_path
         processes.start_and_wait(made, [0], ASYNC)
         eventually(lambda: rebuilding(status_of_others(made, 2)) == [0])
 
-        with pytest.raises(LocalError, match=f"server 1 did not start: {REFUSAL}"):
-            processes.start_and_wait(made, [1], ASYNC)  # which runs "qunfs serve"
         with pytest.raises(LocalError, match=f"^{REFUSAL}"):
             qunfs.start_cluster(made, durability="async")
         with pytest.raises(LocalError, match=f"^{REFUSAL}"):
@@ -54,6 +52,10 @@ def test_a_second_server_does_not_start_empty_so_its_disk_can_come_back(tmp_path
             rebuild(made.directory, 2, from_nothing=True, force=True)
         assert has_data(made, 2)
 
+        processes.start_and_wait(made, [1], ASYNC)  # which runs "qunfs serve"
+        eventually(lambda: status_of_others(made, 2).those(lambda one: one.lacks_data) == [0, 1])
+        processes.stop(made, [1])
+        shutil.rmtree(made.data_directory(1))
         unmounted.rename(made.data_directory(1))
         processes.start_and_wait(made, [1], ASYNC)
         await_all_ready(made)

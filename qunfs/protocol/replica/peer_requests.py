@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Final
 
-from qunfs.protocol.model.messages import Begin, Recall
+from qunfs.protocol.model.messages import Begin, Recall, StatusQuery
 
 NUMBER_MAX: Final = 0xFFFFFFFF
 """Highest request number that a message can carry."""
@@ -31,7 +31,11 @@ class Inquiry:
         self._asked.clear()
 
     def ask(
-        self, question: Begin | Recall, servers: Iterable[int], now: float, patience_s: float = ASK_AGAIN_S
+        self,
+        question: Begin | Recall | StatusQuery,
+        servers: Iterable[int],
+        now: float,
+        patience_s: float = ASK_AGAIN_S,
     ) -> list[tuple[int, bytes]]:
         """Return the (server, payload) pairs to send, skipping servers asked within the last ``patience_s``."""
         due = [server for server in servers if self._asked.get(server, -patience_s) + patience_s <= now]

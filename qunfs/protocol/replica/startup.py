@@ -2,7 +2,8 @@
 
 A server that forgets what it has accepted is in effect Byzantine.  So a replica serves no one until a quorum, including
 itself, has reported what it knows of this server.  If the data is gone, or older than the peers expect, the server
-begins a new incarnation (:mod:`incarnation_tracking`) and rebuilds (:mod:`replica_rebuild`).
+begins a new incarnation (:mod:`incarnation_tracking`) and rebuilds (:mod:`replica_rebuild`).  That makes its real disk
+useless, so it first waits until enough peers are whole to rebuild it.
 
 While serving, the replica periodically increments its *start* number and has its peers acknowledge ("note") it.  An old
 copy of its data, such as a restored backup, is then recognized by its outdated start number.
@@ -19,7 +20,7 @@ import msgpack
 
 from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.protocol.model.history import LogicalTimestamp
-from qunfs.protocol.model.messages import Begin, BeginReply, RecallReply
+from qunfs.protocol.model.messages import Begin, BeginReply, RecallReply, StatusQuery, StatusReply
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
 from qunfs.protocol.replica.incarnation_numbering import (
     LIFE_STEP,
@@ -53,6 +54,8 @@ _AHEAD_MAX: Final = 1 << 5
 """Limit on how far a peer's claimed start count may exceed the local one, so that it cannot exhaust the numbers."""
 _DAMAGED: Final = "this server's startup state is damaged: rebuild it from the others"
 _OLDER: Final = "the data is an older copy: the other servers know of a later start of this server"
+_WHOLE_FOR_S: Final = 3.0
+"""Time for which a peer's report that it is whole counts."""
 _LATE_S: Final = 2.0
 """Interval at which a new incarnation is announced again to the remaining peers once a quorum knows of it."""
 
@@ -87,13 +90,22 @@ class Beginning:
         store: StoreView,
         lives: Lives,
         fetch: Callable[[int, LogicalTimestamp, int, float], bool],
+        has_run: bool = False,
+        on_loss: Callable[[], None] | None = None,
     ) -> None:
-        """Load the persisted startup state.  ``fetch`` is passed to :class:`Learning`."""
+        """Load the persisted startup state.  Raises StorageError if the data is another server's.
+
+        ``fetch`` is passed to :class:`Learning`.  ``has_run`` means that this server is known not to be new.
+        ``on_loss`` is called before it begins a new incarnation.
+        """
+        if (owner := owner_of(store.note)) not in (None, server):
+            raise StorageError(f"the data is that of server {owner}, not of server {server}")
+        self._has_run, self._on_loss = has_run, on_loss
         self._server, self._quorums, self._store, self._lives = server, quorums, store, lives
         self._others = [s for s in range(quorums.n) if s != server]
         self.stage = Stage.ASKING
         self._life, learnt_to, unsettled, learnt = _read(store)
-        self._is_mine, self._has_served, self._starts = _read_starts(store, server, self._life.start)
+        _, self._has_served, self._starts = _read_starts(store.note(_STARTS), self._life.start)
         self._now = 0.0
         self.is_unnoted = False
         """True while a quorum has not acknowledged this server's latest start number, which dates its data."""
@@ -107,6 +119,11 @@ class Beginning:
         """Bit mask of the peers that have confirmed this incarnation, and so disregard the earlier ones."""
         self._inquiry = Inquiry()
         self._begins: dict[int, BeginReply] = {}
+        self.lacks_data = ""
+        """While the server waits to be rebuilt, what its disk is: "empty" or "older"."""
+        self._status_inquiry = Inquiry()
+        self._whole_until: dict[int, float] = {}
+        """Map from peer to the time until which it counts as whole."""
         self.outgoing: list[tuple[int, bytes]] = []
 
     # ---- state queries for the replica
@@ -134,7 +151,8 @@ class Beginning:
     def progress(self) -> dict[str, str | int | float]:
         """Return the stage and rebuild progress for the status report."""
         learning = self.learning.progress() if self.stage is Stage.LEARNING else {}
-        return {"stage": self.stage.name.lower(), **learning}
+        lack = {"lacks_data": self.lacks_data} if self.lacks_data else {}
+        return {"stage": self.stage.name.lower(), **learning, **lack}
 
     # ---- events
 
@@ -142,7 +160,7 @@ class Beginning:
         """Resend requests to the peers that have not replied, and advance to the next stage if possible."""
         self._now = now
         if self.stage is Stage.ASKING:
-            self._ask(Begin(*self._life, settled=False), mask_of(list(self._begins)), now)
+            self._ask(Begin(*self._life, settled=False), 0, now)  # Replies change when the peers get other disks.
             self._check_for_loss(wall_ns)
         if self.stage is Stage.ANNOUNCING:
             if self._is_life_rejected(wall_ns):
@@ -157,10 +175,15 @@ class Beginning:
     def _ask(self, question: Begin, but: int, now: float) -> None:
         self.outgoing += self._inquiry.ask(question, [s for s in self._others if not but >> s & 1], now)
 
-    def told(self, server: int, number: int, reply: BeginReply | RecallReply, now: float, wall_ns: int) -> None:
+    def told(
+        self, server: int, number: int, reply: BeginReply | RecallReply | StatusReply, now: float, wall_ns: int
+    ) -> None:
         """Handle a peer's reply to a startup or rebuild request."""
         if isinstance(reply, RecallReply):
             self.learning.told(server, number, reply)
+        elif isinstance(reply, StatusReply):
+            if self._status_inquiry.expects(server, number):
+                self._whole_until[server] = now + _WHOLE_FOR_S if _is_whole(reply) else 0.0
         elif self._inquiry.expects(server, number):
             self._begins[server] = reply
             self._hear_of_all(server, reply, now, wall_ns)
@@ -217,36 +240,49 @@ class Beginning:
         for other, life in enumerate(reply.lives[: self._quorums.n]):
             if other == server:
                 self._lives.hear_from(other, Life(*life), now, wall_ns)
-            self._lives.note(other, self._latest_known(other))
+            # An empty server must not look as if it had data, so it takes over no start of its own.
+            if other != self._server or not self._is_empty:
+                self._lives.note(other, self._latest_known(other))
 
     def _check_for_loss(self, wall_ns: int) -> None:
-        """Decide, once a quorum has replied, whether to continue, start fresh or rebuild.
+        """Decide whether to continue, start fresh, rebuild or keep waiting.
 
-        Raises Outdated if the data is an old copy or belongs to another server.
+        Raises Outdated if the data is an old copy, and the peers can rebuild it.
         """
-        if not self._quorums.contains_quorum(mask_of([self._server, *self._begins])):
+        exceeds = self._quorums.exceeds_malevolent
+        objectors = mask_of([s for s in self._begins if self._is_news(self._said(s))])
+        is_older = exceeds(mask_of([s for s, said in self._begins.items() if said.is_older]))
+        is_lost = self._is_empty and (self._has_run or is_older or self._succeeds_another())
+        self.lacks_data = ("empty" if self._is_empty else "older") if is_lost or exceeds(objectors) else ""
+        if self.lacks_data:
+            self.outgoing += self._status_inquiry.ask(StatusQuery(), self._others, self._now)
+        if not (self._can_be_rebuilt() if self.lacks_data else self._may_continue(objectors)):
             return
-        known = self._latest_known(self._server)
-        is_older = self._quorums.exceeds_malevolent(mask_of([s for s, said in self._begins.items() if said.is_older]))
         if is_older or (self._life == UNKNOWN and not self._is_empty):
             self._lives.note_younger()
-        if not self._is_empty:
-            if not self._is_mine:
-                raise Outdated("the data is another server's")
-            if self._quorums.exceeds_malevolent(mask_of([s for s in self._begins if self._is_news(self._said(s))])):
-                raise Outdated(_OLDER)
+        if not self.lacks_data:
             self._announce(self._life.number)
-        elif known > UNKNOWN or is_older or self._succeeds_another():
+        elif self._is_empty:
             self._recover_from_loss(wall_ns)
         else:
-            self._announce(0)
+            raise Outdated(_OLDER)
+
+    def _may_continue(self, objectors: int) -> bool:
+        """Return whether a quorum knows of no start that the data lacks.  Peers without data cannot know of one."""
+        witnesses = [s for s, said in self._begins.items() if self._is_empty or _has_data(s, said)]
+        return self._quorums.contains_quorum(mask_of([self._server, *witnesses]) & ~objectors)
+
+    def _can_be_rebuilt(self) -> bool:
+        """Return whether a quorum of peers has replied and is whole."""
+        whole = [server for server in self._begins if self._whole_until.get(server, 0.0) > self._now]
+        return self._quorums.contains_quorum(mask_of(whole))
 
     def _require_latest_start(self) -> None:
-        """Raise Outdated if b+1 peers, perhaps too slow for the first round, know that this server has newer data."""
+        """Ask anew if b+1 peers, perhaps too slow for the first round, know that this server has newer data."""
         number, count = self._life.number, count_of(self._life.start)
         later = [s for s in self._begins if self._said(s).number == number and count_of(self._said(s).start) > count]
         if self._quorums.exceeds_malevolent(mask_of(later)):
-            raise Outdated(_OLDER)
+            self.stage = Stage.ASKING
 
     def _succeeds_another(self) -> bool:
         """Return whether this store replaces an earlier one and b+1 peers hold objects.
@@ -258,6 +294,8 @@ class Beginning:
 
     def _recover_from_loss(self, wall_ns: int) -> None:
         """Begin a new incarnation and a full rebuild, because the disk is empty although this server has run before."""
+        if self._on_loss is not None:
+            self._on_loss()
         self.learning.learnt_to = 0
         self._begin_life(wall_ns)
 
@@ -296,7 +334,7 @@ class Beginning:
 
     def _announce(self, number: int) -> None:
         """Enter the ANNOUNCING stage, in which the replica serves no one until a quorum acknowledges its start."""
-        self._is_empty = False
+        self._is_empty, self.lacks_data = False, ""
         self.stage = Stage.ANNOUNCING
         number = max(number, self._lives.numbers()[self._server])
         if self._has_served or number != self._life.number or self._life == UNKNOWN:
@@ -398,6 +436,21 @@ def is_unused(store: StoreView) -> bool:
     return store.note(_OWN) == b"" and not has_objects(store)
 
 
+def owner_of(note: Callable[[bytes], bytes]) -> int | None:
+    """Return the server that has started with a store, if any, given a function that reads the store's notes."""
+    return _read_starts(note(_STARTS), 0)[0]
+
+
+def _has_data(server: int, said: BeginReply) -> bool:
+    """Return whether a peer's reply shows that it has started with its present disk."""
+    return said.has_objects or _reported_life(server, said).start > 0
+
+
+def _is_whole(reply: StatusReply) -> bool:
+    """Return whether a peer's status shows that it can supply every object."""
+    return "stage" not in reply.values and not reply.values.get("damaged_objects")
+
+
 def _reported_life(server: int, said: BeginReply) -> Life:
     return Life(*said.lives[server]) if server < len(said.lives) else UNKNOWN
 
@@ -414,13 +467,12 @@ def _read(store: StoreView) -> tuple[Life, int, list[int], int]:
         raise DataLost(_DAMAGED) from error
 
 
-def _read_starts(store: StoreView, server: int, latest: int) -> tuple[bool, bool, list[int]]:
-    """Load whether the data is this server's, whether it has served since its last start, and its recent starts."""
-    noted = store.note(_STARTS)
+def _read_starts(noted: bytes, latest: int) -> tuple[int | None, bool, list[int]]:
+    """Parse the server that owns the data, whether it has served since its last start, and its recent starts."""
     if not noted:
-        return True, True, [latest]
+        return None, True, [latest]
     try:
         owner, has_served, starts = msgpack.unpackb(noted)
-        return owner == server, bool(has_served), [int(start) for start in starts] or [latest]
+        return int(owner), bool(has_served), [int(start) for start in starts] or [latest]
     except (ValueError, TypeError, struct.error, msgpack.UnpackException) as error:
         raise DataLost(_DAMAGED) from error

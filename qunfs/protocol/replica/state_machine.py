@@ -215,6 +215,10 @@ class Replica:
         """Level of free disk space, set by the driver."""
         self.on_chore: Callable[[Chore], None] | None = None
         """Callback that asks the driver to schedule a maintenance task."""
+        self.has_run = False
+        """True if the driver knows that this server is not new, even if its store is empty."""
+        self.on_loss: Callable[[], None] | None = None
+        """Callback that tells the driver that this server is about to begin a new incarnation."""
         self._reported_short = False
         self._accepted_before = 0
         """Count of accepted changes at the last :meth:`mark_time`."""
@@ -226,7 +230,9 @@ class Replica:
 
         If it is used at all, call this before any other method.  See :mod:`qunfs.protocol.replica.startup`.
         """
-        self._life = Beginning(self.server, self.quorums, self._bare_store, self._lives, self._fetch)
+        self._life = Beginning(
+            self.server, self.quorums, self._bare_store, self._lives, self._fetch, self.has_run, self.on_loss
+        )
         self._guard(self._life)
 
     def _guard(self, beginning: Beginning) -> None:
@@ -388,6 +394,11 @@ class Replica:
         That is, since before the last :meth:`mark_time`.
         """
         return self._life is not None and self._life.is_overdue()
+
+    @property
+    def lacks_data(self) -> str:
+        """While this server waits until its peers can rebuild it, what its disk is: "empty" or "older"."""
+        return "" if self._life is None else self._life.lacks_data
 
     def unreachable(self, server: int, now: float) -> list[Send]:
         """Handle a lost or failed connection to a peer by redirecting its pending requests to other peers."""
@@ -837,7 +848,7 @@ class Replica:
             return self._outgoing()
         if isinstance(reply, RecallReply) and number >= INQUIRIES:
             return self._bury(now, wall_ns) if self._burial.told(origin.principal, number, reply) else []
-        if isinstance(reply, BeginReply | RecallReply):
+        if isinstance(reply, BeginReply | RecallReply | StatusReply):
             if self._life is not None:
                 self._life.told(origin.principal, number, reply, now, wall_ns)
             return self._outgoing()

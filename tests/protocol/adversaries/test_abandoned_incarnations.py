@@ -136,11 +136,11 @@ def test_a_disk_on_which_a_life_was_given_up_is_old_when_its_server_has_lived_it
     late: list[bytes] = []
 
     def slow(sender: int, receiver: int, payload: bytes) -> bytes | None:
-        """What 0 and 2 reply to server 3 takes a while."""
-        if (receiver, payload[0]) != (3, Type.BEGIN_REPLY) or sender == 1:
+        """What others reply to server 3 takes a while, except for the first reply of 1."""
+        if (receiver, payload[0]) != (3, Type.BEGIN_REPLY):
             return payload
         late.extend([payload] if sender == 2 else [])
-        return None
+        return payload if sender == 1 and not stage.replicas[3]._life._begins else None
 
     stage.go(0.1, lambda sender, receiver, payload: slow(sender, receiver, payload) if sender else None)
     stage.go(1.5, slow)

@@ -8,6 +8,7 @@ from copy import deepcopy
 
 import pytest
 
+from qunfs.protocol.model.errors import StorageError
 from qunfs.protocol.model.history import (
     Kind,
 )
@@ -236,5 +237,8 @@ def test_the_disk_of_another_server_is_not_taken_for_its_own() -> None:
         for server in range(4):
             stage.mark_time(server)
         stage.go(10.0)
-    starts_with(stage, 3, deepcopy(stage.rows[2]))
+    with pytest.raises(StorageError, match="of server 2"):
+        starts_with(stage, 3, deepcopy(stage.rows[2]))
+    stage.lose(3)
+    stage.go(3.0)
     assert stage.entries([0, 2, 3], A) == [(b"x1", b"new")]

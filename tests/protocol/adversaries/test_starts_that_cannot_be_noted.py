@@ -8,7 +8,7 @@ from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.replica.incarnation_numbering import MARK_BITS
 from qunfs.protocol.replica.startup import Outdated
 from qunfs.protocol.replica.state_machine import Origin
-from tests.protocol.adversaries.forgetting import Forgetting, cut, without
+from tests.protocol.adversaries.forgetting import Forgetting, announces, cut, without
 from tests.simulation.scripted import A
 
 
@@ -18,7 +18,7 @@ def test_a_successor_learns_although_one_server_got_the_new_keys_late() -> None:
     stage = Forgetting([A], b=1, t=1)
     record = stage.do(Kind.METHOD, [A], range(5), range(6))
     stage.lose(replaced)
-    stage.go(2.0, cut(replaced, behind))
+    stage.go(2.0, lambda *mail: cut(replaced, behind)(*mail) if announces(mail[-1]) else mail[-1])
     life, _ = stage.replicas[behind].status()["lives"][replaced]
     assert life != 0
     stage.step(behind, Origin(True, replaced, 0), Begin(life, 1_000 << MARK_BITS | 1, settled=True).pack(1))

@@ -10,7 +10,7 @@ import pytest
 from qunfs.protocol.client.server_incarnations import Renewals
 from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory, method
-from qunfs.protocol.model.messages import BeginReply, LivesReply, RecallReply
+from qunfs.protocol.model.messages import BeginReply, LivesReply, RecallReply, StatusReply
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, Life, count_of, life_after, start_after
 from qunfs.protocol.replica.incarnation_tracking import Lives
@@ -65,11 +65,13 @@ class Begun:
         return asked
 
     def told(self, known: Mapping[int, tuple[int, int]], is_older: bool = False) -> None:
-        """What others know of this server: its life and its starts."""
+        """What others know of this server: its life and its starts.  They are whole, if they are asked that."""
         self.tick()
         for server, mine in known.items():
             lives = (mine, *[NOBODY] * (self.quorums.n - 1))
-            self._reply(server, BeginReply(is_older, lives))
+            self._reply(server, BeginReply(is_older, lives, has_objects=True))
+        for server in known:
+            self.beginning.told(server, 0, StatusReply({}), self.now, WALL_NS)
 
     def heard(self, servers: Sequence[int]) -> None:
         """Others have taken note of its life."""
@@ -121,10 +123,10 @@ def test_nobody_is_served_before_a_quorum_has_said_what_it_knows() -> None:
 def test_an_empty_disk_of_a_server_that_others_know_begins_another_life() -> None:
     """And one liar cannot have it do so."""
     begun = Begun()
-    begun.told({1: (0, THIRD), 2: NOBODY, 3: NOBODY, 4: NOBODY})
-    assert begun.life.number == 0
+    begun.told({1: (0, THIRD), 2: NOBODY, 3: NOBODY, 4: NOBODY, 5: NOBODY})
+    assert (begun.beginning.stage, begun.life.number) == (Stage.ANNOUNCING, 0)
     begun = Begun()
-    begun.told({1: (0, THIRD), 2: NOBODY, 3: (0, THIRD), 4: NOBODY})
+    begun.told({1: (0, THIRD), 2: NOBODY, 3: (0, THIRD), 4: NOBODY, 5: NOBODY})
     assert begun.life.number == life_after(0, WALL_NS)
     assert not begun.beginning.knows(A)
 
@@ -132,7 +134,7 @@ def test_an_empty_disk_of_a_server_that_others_know_begins_another_life() -> Non
 def test_others_may_be_older_than_what_is_noted_of_lives() -> None:
     """Their data was made by a release that noted nothing: nobody can tell whether this server had any."""
     begun = Begun()
-    begun.told(dict.fromkeys((1, 2, 3, 4), NOBODY), is_older=True)
+    begun.told(dict.fromkeys(range(1, 6), NOBODY), is_older=True)
     assert begun.life.number > 0
 
 
@@ -146,7 +148,7 @@ def test_a_copy_from_before_the_last_start_is_no_past() -> None:
     again.told(dict.fromkeys((1, 2, 3, 4), first.life))
     assert again.beginning.stage is Stage.ANNOUNCING
     with pytest.raises(Outdated):
-        Begun(rows=rows).told(dict.fromkeys((1, 2, 3, 4), (0, THIRD)))
+        Begun(rows=rows).told(dict.fromkeys(range(1, 6), (0, THIRD)))
 
 
 def test_nothing_is_learnt_of_who_has_not_taken_note_of_the_new_life() -> None:

@@ -1,0 +1,32 @@
+"""Checks for a wrong or missing disk, made before a server opens its data."""
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from qunfs.protocol.model.errors import StorageError
+from qunfs.protocol.replica.startup import owner_of
+from qunfs.server.read_only import open_read_only
+
+
+def require_own_disk(directory: Path, server: int) -> None:
+    """Raise StorageError if a data directory is another server's.  This changes nothing in it."""
+    owner = None
+    with suppress(StorageError), open_read_only(directory) as rows:  # Opening the store reports any other problem.
+        owner = owner_of(rows.note)
+    if owner not in (None, server):
+        raise StorageError(
+            f"{directory} holds the data of server {owner}, not of server {server}, and was left untouched: "
+            "put the right disk there, or an empty one if that is lost"
+        )
+
+
+def is_unmounted(directory: Path, accept_loss: bool) -> bool:
+    """Return whether a data directory has been a mount point, and is none now.  ``accept_loss`` forgets the former."""
+    marker, is_mounted = directory.with_name(f"{directory.name}.mounted"), os.path.ismount(directory.resolve())
+    with suppress(OSError):  # The server's own directory may be read-only.
+        if is_mounted:
+            marker.touch()
+        elif accept_loss:
+            marker.unlink()
+    return not is_mounted and marker.exists()
