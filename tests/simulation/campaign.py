@@ -33,10 +33,11 @@ _WORKLOADS: Final = {
     "resizes": 1,
     "mirrors": 1,
     "volumes": 1,
+    "boots": 1,
 }
 """Both with their shares of the seeds: a siege takes as long as some twenty other runs."""
-APART: Final = ("locks", "outages", "resizes", "mirrors", "volumes")
-"""Workloads that try rules above the protocol: a campaign has them only if it is asked to."""
+APART: Final = ("locks", "outages", "resizes", "mirrors", "volumes", "boots")
+"""Workloads that try rules above the protocol, or too many faults: a campaign has them only if it is asked to."""
 JUDGED_FROM: Final = 800
 """In a campaign of so many runs every lie must have taken effect.  In a shorter one it may not, by chance."""
 SHOWN_EVERY_S: Final = 5.0

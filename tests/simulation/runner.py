@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from qunfs.base.garbage_collection import collect_rarely
+from tests.simulation.boots import BootsWorld
 from tests.simulation.burials import with_burials
 from tests.simulation.delegations import DelegationsWorld
 from tests.simulation.disks import DisksWorld
@@ -41,6 +42,7 @@ WORKLOADS: Final[dict[str, Callable[..., World | ResizeWorld]]] = {
     "siege": SiegeWorld,
     "snapshots": SnapshotWorld,
     "disks": DisksWorld,
+    "boots": BootsWorld,
     "burials": with_burials,
     "delegations": DelegationsWorld,
     "locks": LocksWorld,

@@ -100,6 +100,10 @@ _OF_RECEIPTS: Final = (
     "receipts found after a refusal",
 )
 _OF_DISKS: Final = ("disks lost", "disks lost beside b liars", "copies put back", "liars replaced", "taken over")
+_OF_BOOTS: Final = (
+    *("waits for a disk", "swapped disks refused", "copies put back", "old disks set aside", "wrong disks passed"),
+    *("incarnations begun", "incarnations begun beside b liars", "taken over"),
+)
 _OF_BURIALS: Final = (
     "rests",
     "closings",
@@ -159,6 +163,7 @@ PATHS: Final = {
     "siege": (),
     "snapshots": (),
     "disks": _OF_DISKS,
+    "boots": _OF_BOOTS,
     "burials": _OF_BURIALS,
     "delegations": _OF_DELEGATIONS,
     "locks": _OF_LOCKS,
@@ -215,6 +220,7 @@ LIES: Final = {
     "siege": ("forge", "stale", "mimic", "macs", "cull", "claim", "refuse", "silent", "rogue siege"),
     "snapshots": ("twins",),
     "disks": (*_COMMON, *OF_THE_PAST),
+    "boots": ("false lives", "no word of the past"),
     "burials": OF_THE_DEAD,
     "delegations": (
         *("forge", "answer", "claim", "hidden leases", "invented leases", "false stages"),
