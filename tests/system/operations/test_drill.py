@@ -4,6 +4,7 @@ The long forms type the guides' examples on nine hosts, and expect the output th
 previous release and uses bundles, and the other uses cards.  The short form takes most of their steps on one host.
 """
 
+import json
 import re
 import textwrap
 
@@ -14,7 +15,7 @@ from tests.support.private_network import GUIDES
 from tests.support.programs import eventually, needs
 from tests.system.operations.hosts import Hosts
 
-pytestmark = [pytest.mark.long, needs("git", "curl", "setfacl")]
+pytestmark = [pytest.mark.long, needs("git", "curl", "rsync", "mkfs.ext4", "setfacl")]
 
 DIR = "/srv/qunfs"
 DISK = "/mnt/disk"
@@ -108,16 +109,36 @@ class Drill:
         )
         self.hosts.await_check("admin", DIR, 0)
 
-    def boot_with_late_disks(self, *late: str) -> str:
-        """Reboot all servers, some before their disks are mounted.  Return what the check has said meanwhile."""
+    def boot_with_late_disks(self, code: str, *late: str) -> None:
+        """Reboot all servers, and mount some disks only once ``status`` reports this code for each of their servers."""
         for host in late:
             self.hosts.run(host, "mv /etc/fstab /etc/fstab.late")  # or systemd would wait for the disks
         self.hosts.reboot(*self.units.keys() - {"admin"})
-        self.hosts.await_check("admin", DIR, 2)
-        told = self.hosts.attempt("admin", f"qunfs status {DIR} --json").stdout
+        expected = {(code, server) for host in late for server in self.units[host]}
+        eventually(self._problems, expected.issubset)
         for host in late:
             self.hosts.run(host, "mv /etc/fstab.late /etc/fstab; mount -a; systemctl daemon-reload")
-        return told
+
+    def _problems(self) -> list[tuple[str, int | None]]:
+        told = json.loads(self.admin(f"qunfs status {DIR} --json 2>/dev/null || true"))
+        return [(one["code"], one["server"]) for one in told["problem_details"]]
+
+    def salvage(self, *lost: str) -> None:
+        """Destroy the disks of some hosts, and get the workload's files into a new cluster as the guide does."""
+        self.admin("systemctl stop workload; umount /mnt/qunfs")
+        for host in lost:
+            self.hosts.run(host, "systemctl kill -s KILL 'qunfs-server@*'; systemctl stop 'qunfs-server@*'")
+            self.hosts.run(host, "rm -r /var/disks/*/*")
+        self.hosts.await_check("admin", DIR, 2)
+        self.admin(f"qunfs down {DIR}; ln -s {DIR} /root/c")
+        left = [host for host, servers in self.units.items() if servers and host not in lost]
+        for host in left:
+            self.hosts.run(host, f"qunfs down {DIR}; systemd-run --uid qunfs $(which qunfs) contents serve {DIR}")
+            self.admin(f"rsync -aS '{host}:{DIR}/servers/*.*/data/' /root/{host}")
+        self.admin(f"cd /root; qunfs dump c names.dump --salvage --data {' --data '.join(left)}")
+        restore = block_with("backup.md", "contents serve").partition("\n")[2]
+        assert "0 files lost" in self.admin(f"cd /root\n{restore}")
+        self.admin("qunfs mount /root/d /mnt/check; /opt/tests/workload check /mnt/check; cmp /mnt/check/bash /bin/bash")
 
     def upgrade(self) -> None:
         renew_units, restart = block_with("upgrade.md", "--restart").splitlines()
@@ -323,7 +344,7 @@ def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
     drill.upgrade()
     drill.verify()
 
-    drill.boot_with_late_disks("server1", "server3")
+    drill.boot_with_late_disks("DATA_MISSING", "server1", "server3")
     drill.verify()
 
     drill.follow("monitoring.md")
@@ -363,12 +384,15 @@ def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
     drill.restore()
     drill.verify()
 
-    drill.reboot()
+    hosts.reboot("admin")
+    drill.boot_with_late_disks("REPLICA_DOWN", "server0", "server2")  # Their links lead nowhere.
     drill.verify()
     drill.verify_without("server0", 0)
     assert drill.admin(f"find {DIR} -path '*/servers/*'") == ""
     assert drill.admin("cmp /mnt/qunfs/bash /bin/bash; cat /mnt/qunfs/note") == "still here\n"
-    drill.admin("systemctl start qunfs-nfs; exec 3<>/dev/tcp/127.0.0.1/2049")
+    drill.admin("systemctl start qunfs-nfs; exec 3<>/dev/tcp/127.0.0.1/2049; systemctl stop qunfs-nfs")
+
+    drill.salvage("server1", "server4")
 
 
 def test_with_cards(hosts: Hosts) -> None:
