@@ -170,7 +170,7 @@ def _read(
 def _send(receiver: Connection, sender: Connection, directory: Path, genesis: Genesis, n: int) -> None:
     """Send a directory's origin, pieces and faults, and then None.  This runs in the child process."""
     receiver.close()
-    for number in (signal.SIGINT, signal.SIGPIPE, signal.SIGALRM):
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGPIPE, signal.SIGALRM):
         signal.signal(number, signal.SIG_DFL)
     for limit, most in ((resource.RLIMIT_CORE, 0), (resource.RLIMIT_DATA, _MEMORY_BYTES)):
         with suppress(ValueError):  # A lower limit is already set.
@@ -194,7 +194,8 @@ def _send(receiver: Connection, sender: Connection, directory: Path, genesis: Ge
             if rows.log_damage:
                 send(f"its log is damaged ({rows.log_damage})")
             for piece in pieces_of(store, lambda: send("some objects are damaged")):
-                if (left := left - sum(len(key) + len(value) for key, value in piece[2])) < 0:
+                left -= (size := sum(len(key) + len(value) for key, value in piece[2]))
+                if left < 0 or size > _MEMORY_BYTES // 8:
                     raise DataLost("it is damaged, and yields far more rows than it can hold")
                 send(piece)
     except Exception as error:  # Damaged data can cause any error.

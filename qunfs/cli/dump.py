@@ -1,10 +1,11 @@
 """``qunfs dump``: write the file system's metadata to a single file."""
 
 import os
+import signal
 import stat
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, BinaryIO, Final
 
@@ -108,8 +109,9 @@ def _salvage(directory: Path, file: str, copies: list[Path]) -> int:
     from qunfs.admin.salvage import salvage
     from qunfs.cluster import load
 
-    with working(EXIT_FAILED) as on_progress, _output(file) as out:
-        written, report = salvage(load(directory), copies, out, on_progress)
+    with working(EXIT_FAILED) as on_progress, ExitStack() as stack:
+        stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, signal.default_int_handler))
+        written, report = salvage(load(directory), copies, stack.enter_context(_output(file)), on_progress)
     for line in report:
         say(line)
     _print_summary(written, True, "")

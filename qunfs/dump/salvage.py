@@ -104,7 +104,7 @@ class Salvage:
 
     def rows(self, obj: int, choice: Choice) -> Iterator[Row]:
         """Yield the chosen state of an object.  The changes of rival versions are all applied."""
-        first, *rivals = choice.versions or [None]
+        first, *rivals = choice.versions
         changes = {
             key: new for one in rivals for key, _, new in compare(self._of(obj, choice.parent), self._of(obj, one))
         }

@@ -6,7 +6,7 @@ import shutil
 import signal
 import struct
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
 from random import Random
 
@@ -25,9 +25,8 @@ from qunfs.objects.state import pack_entry, unpack_entry
 from qunfs.protocol.model.history import Candidate
 from qunfs.protocol.model.operation import FINAL_KEY
 from qunfs.server.store import ReplicaStore, open_store, set_aside
-from tests.support.acls import DEFAULT, setfacl, with_entries
 from tests.support.commands import here
-from tests.support.damage import bench_on
+from tests.support.damage import CheckedNamespace, bench_on
 from tests.support.dumps import Rows, dump, grow, load, new_core
 from tests.support.files_as_found import files_in
 from tests.support.local_qu import START_NS, LocalQu
@@ -35,10 +34,12 @@ from tests.support.records import history_of, method_at
 
 pytestmark = pytest.mark.full
 GENESIS = genesis_rows(0, 0, 0o777, START_NS)
+WITH_VOLUME = Path(__file__).parents[1] / "dump/dump-protocol-14.jsonl"
+"""A dump with a volume and ACLs."""
 
 
 class Ruin:
-    """A stopped cluster, on whose disks tests write a tree with every feature."""
+    """A stopped cluster, on whose disks tests write a tree full of edge cases."""
 
     def __init__(self, made: Cluster, rows: Rows, lines: list[bytes]) -> None:
         self.cluster, self.rows, self.lines = made, rows, lines
@@ -102,17 +103,17 @@ def names_in(lines: list[bytes]) -> set[str]:
     return {line["name"] for line in map(json.loads, lines) if isinstance(line.get("name"), str)}
 
 
+async def tree_made_by(make: Callable[[CheckedNamespace], Awaitable[object]]) -> tuple[Rows, list[bytes]]:
+    """Return a tree's rows, and the lines of its usual dump."""
+    bench = bench_on(LocalQu(REGISTRY, GENESIS))
+    await make(bench)
+    rows = {obj: {key[1:]: value for key, value in stored.scan(b"")} for obj, stored in bench.core.state.rows.items()}
+    return {obj: some for obj, some in rows.items() if some}, (await dump(bench))[0].splitlines()[1:-1]
+
+
 @pytest.fixture(scope="module")
 def tree() -> tuple[Rows, list[bytes]]:
-    async def make() -> tuple[Rows, list[bytes]]:
-        bench = bench_on(LocalQu(REGISTRY, GENESIS))
-        await setfacl(bench.service, ROOT, with_entries(3), DEFAULT)
-        await grow(bench, names=4)
-        rows = {obj: dict(stored.scan(b"")) for obj, stored in bench.core.state.rows.items()}
-        rows = {obj: {key[1:]: value for key, value in some.items()} for obj, some in rows.items() if some}
-        return rows, (await dump(bench))[0].splitlines()[1:-1]
-
-    return trio.run(make)
+    return trio.run(tree_made_by, lambda bench: grow(bench, names=4))
 
 
 @pytest.fixture
@@ -127,6 +128,12 @@ def test_four_disks_give_the_same_dump_as_a_quorum(ruin: Ruin) -> None:
     ruin.write((0, 1, 4))
     ruin.write([5], without=list(ruin.rows)[::2])
     assert ruin.salvage() == ruin.lines
+
+
+def test_volumes_and_acls_are_kept(ruin: Ruin) -> None:
+    ruin.rows, _ = trio.run(tree_made_by, lambda bench: load(bench.core, WITH_VOLUME.read_bytes()))
+    ruin.write(range(4))
+    assert ruin.salvage() == WITH_VOLUME.read_bytes().splitlines()[1:-1]
 
 
 def test_a_cluster_without_files_gives_its_root(ruin: Ruin) -> None:
@@ -270,6 +277,13 @@ def test_another_clusters_data_is_not_used(ruin: Ruin) -> None:
     ruin.salvage(code=1)
     ruin.write(range(3))
     assert ruin.salvage(code=4) == ruin.lines
+
+
+def test_sigterm_leaves_no_file(ruin: Ruin, monkeypatch: pytest.MonkeyPatch) -> None:
+    ruin.write([0])
+    monkeypatch.setattr(reading, "dated", lambda *_: signal.raise_signal(signal.SIGTERM))
+    ruin.salvage(code=130)
+    assert list(ruin.file.parent.iterdir()) == [ruin.cluster.directory]
 
 
 def test_a_running_server_is_refused(ruin: Ruin) -> None:

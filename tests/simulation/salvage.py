@@ -146,7 +146,8 @@ def _check(world: "World", disks: Sequence[tuple[Disk, Offers]], has_liar: bool,
         said = f"salvage from {which} takes {[one.record for one in chosen]} of {obj:x}"
         if any(one.digest != _digest(world, obj, one.record.src) for one in chosen):
             raise Violation(f"{said}, with false rows")
-        if oracles.is_dead(obj) and not all(one.is_final for one in chosen):
+        removal = oracles.established[obj][-1].src if oracles.is_dead(obj) else None
+        if removal and chosen and all(one.record.src != removal for one in chosen):
             raise Violation(f"{said}, which is removed")
         _check_kept(world, obj, chosen, which)
         world.seen["salvaged rivals"] += len(chosen) > 1
