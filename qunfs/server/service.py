@@ -383,7 +383,7 @@ class Service:
         directory = self._cluster.data_directory(self._server)
         if not self._store.is_in(directory):
             raise StorageError(f"{directory} has changed while the server waited for its data: start it again")
-        if not self._logged_lack:
+        if not self._logged_lack and time.monotonic() - self._started > 2 * LOOK_S:
             self._logged_lack = True
             log.warning(
                 "%s is %s: server %d waits until the others can rebuild it; if its own disk exists, put that there",

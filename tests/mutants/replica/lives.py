@@ -48,6 +48,18 @@ def empty_disks_are_new() -> None:
 def one_server_knows_of_a_past() -> None:
     """A liar has every new server learn what it never knew, all at once."""
 
+    def believe_anybody(real, self, wall_ns):
+        quorums, self._quorums = self._quorums, Altered(self._quorums, exceeds_malevolent=bool)
+        real(self, wall_ns)
+        self._quorums = quorums
+
+    wrap(Beginning._check_for_loss, believe_anybody)
+
+
+@mutant("what more say than can lie is known", LIVES, "tests/protocol/adversaries/test_incarnation_numbers.py")
+def one_server_reports_an_incarnation() -> None:
+    """A starting server confirms whatever incarnations a liar reports."""
+
     def believe_anybody(real, self, server):
         quorums = Altered(self._quorums, exceeds_malevolent=bool)
         return real(Altered(self, _quorums=quorums), server)

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import subprocess
 
 import pytest
 
@@ -66,7 +67,7 @@ def test_a_server_on_an_old_image_reports_lost_blocks_until_it_is_rebuilt(tmp_pa
     with running(tmp_path / "c", b=0, t=1, contents="replicated") as made:
         await_problems(made)
         processes.stop(made, [3])
-        shutil.copytree(made.server_directory(3), tmp_path / "image", ignore=shutil.ignore_patterns("socket"))
+        subprocess.run(["cp", "-a", made.server_directory(3), tmp_path / "image"], check=True)
         start(made, 3)
         await_problems(made)
         processes.stop(made, [3])
