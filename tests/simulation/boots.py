@@ -49,7 +49,8 @@ class Misbooted(Forgetful):
         return _read(SimpleNamespace(note=lambda name: self.right.get(_NOTE + name) or b""), _name(server))
 
     def is_faulty(self) -> bool:
-        return self._wrong or super().is_faulty()
+        may_be_outdated = self._begun_on not in (None, self.right) and not self.is_whole()
+        return self._wrong or may_be_outdated or super().is_faulty()
 
     def copy_disk(self) -> None:
         if not self._wrong:
