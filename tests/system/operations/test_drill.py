@@ -174,7 +174,7 @@ class Drill:
         assert exits_in(self.admin(f"qunfs resize {DIR} --servers {addresses} || echo exit $?")) == ["exit 3"]
         reuse_disks = (
             f"cd {DIR}/servers; for kind in data blocks; do new=$(realpath ?/$kind)/new; "
-            "install -d -o qunfs $new; ln -s $new $(echo *.*)/$kind; done"
+            "install -d -o qunfs $new; ln -s $new $(echo *.*)/$kind; done; chown -h qunfs *.*/*"
         )
         start = f"tar -xC {DIR}; {reuse_disks}; qunfs reload {DIR} && qunfs up {DIR}"
         for server, host in enumerate(staying):
@@ -238,9 +238,8 @@ class Drill:
         for host, servers in self.units.items():
             wanted = [f"qunfs-server@{server}" for server in servers]
             eventually(lambda host=host: self.hosts.servers(host), wanted.__eq__)
-            assert (
-                self.hosts.run(host, f"find {DIR}/servers -ignore_readdir_race ! -user qunfs ! -name lost+found") == ""
-            )
+            foreign = self.hosts.run(host, f"find {DIR}/servers -ignore_readdir_race ! -user qunfs ! -name lost+found")
+            assert foreign == ""
         self.admin("systemctl is-active qunfs-upkeep")
         self.verify_data()
 
