@@ -49,7 +49,7 @@ async def test_later_pages_and_those_that_did_not_fit_are_compared(monkeypatch, 
     for name in [b"%d" % number for number in range(40)]:
         await harness.create(name)
     last = max([(await harness.service.mkdir(SUPERUSER, ROOT, b"d%d" % i, sattr3())).obj for i in range(9)])
-    for name in (b"A" * 200, b"MARKER-0"):
+    for name in (b"A" * 200, b"B" * 200, b"MARKER-0"):  # A page ends with the first key of the next.
         await harness.create(name, last)
     for replica in harness.replicas.values() if is_cramped else ():
         replica.limits = replace(replica.limits, reply_bytes_max=5000)
