@@ -84,7 +84,7 @@ def _give_folder_to_owner(cluster: Cluster, server: int) -> None:
     folder, owner = cluster.server_directory(server), cluster.directory.stat()
     if not is_root_visiting(cluster.directory) or folder.parent.is_symlink():
         return
-    if all(path.lstat().st_uid != 0 for path in folder.glob("*")):
+    if all(path.lstat().st_uid != 0 for path in (folder, *folder.glob("*"))):
         return
     give_to_owner(folder.parent)
     # That user controls these names, so never let a symbolic or hard link lead to another of root's files.
