@@ -14,17 +14,13 @@ from qunfs.base.formatting import named
 from qunfs.cluster import Cluster
 from qunfs.health.direct_queries import status_of_others
 from qunfs.health.replicas import ClusterStatus
+from qunfs.health.replicas import has_data as has_data
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.scan.replica_status import StartupStage
 
 BEGIN_SECONDS_MAX: Final = 5.0
 """Maximum time to wait for newly started replicas to hear from each other."""
-
-
-def has_data(loaded: Cluster, server: int) -> bool:
-    """Return whether a server of this machine has stored anything."""
-    return (loaded.data_directory(server) / "data.mdb").exists()
 
 
 def require_may_start_empty(loaded: Cluster, empty: Sequence[int]) -> list[int]:
@@ -38,7 +34,7 @@ def require_may_start_empty(loaded: Cluster, empty: Sequence[int]) -> list[int]:
             status = status_of_others(loaded, empty[0])
         except LocalError:  # The server cannot start with these keys, and will report that itself.
             return []
-        lost = [server for server in empty if _has_run(status, server)]
+        lost = [server for server in empty if status.has_run(server)]
         if not lost:
             return []
         if time.monotonic() > until or not status.those(lambda one: one.is_starting):
@@ -79,8 +75,3 @@ def require_redundancy(cluster: Cluster, server: int) -> None:
 
 def _can_do_without(cluster: Cluster, servers: Sequence[int]) -> bool:
     return cluster.quorums.contains_quorum((1 << cluster.n) - 1 & ~mask_of(servers))
-
-
-def _has_run(status: ClusterStatus, server: int) -> bool:
-    """Return whether enough replicas remember an earlier start of a server that at least one of them is correct."""
-    return status.is_believed(set(status.those(lambda one: one.has_seen_start(server))) - {server})

@@ -143,7 +143,8 @@ def _silent(code: Code, noun: str, server: int, reason: str | None, view: Cluste
 def _of_replicas(view: ClusterView) -> Iterator[Problem]:
     status = view.status
     latest, forks, clocks = replicas.newest(status), replicas.forked(status), replicas.skewed_clocks(status)
-    if stuck := replicas.beyond_rebuilding(status):
+    stopped_empty = [row["server"] for row in view.rows if row["state"] == replicas.NOT_RUNNING and "lacks_data" in row]
+    if stuck := replicas.beyond_rebuilding(status, stopped_empty):
         text = f"too few servers have their data to rebuild {named('server', stuck)}"
         yield Problem(Code.TOO_FEW_DISKS, None, text)
     for server, replica in status.replicas.items():

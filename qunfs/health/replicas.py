@@ -8,6 +8,7 @@ import errno
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -118,6 +119,10 @@ class ClusterStatus:
             for server in range(self.cluster.n)
         ]
 
+    def has_run(self, server: int) -> bool:
+        """Return whether enough replicas remember an earlier start of a server that at least one of them is correct."""
+        return self.is_believed(set(self.those(lambda one: one.has_seen_start(server))) - {server})
+
     def silent(self) -> list[int]:
         """Return the replicas that have not answered."""
         return [server for server in range(self.cluster.n) if server not in self.replicas]
@@ -150,8 +155,16 @@ class ClusterStatus:
             row["unreached"] = [{"server": other, "cause": cause} for other, cause in self.unreached(server).items()]
             is_absent = pid is None and self.why.get(server, _CONNECTION_REFUSED).endswith(_CONNECTION_REFUSED)
             row["state"] = "running" if one else NOT_RUNNING if is_absent and self.cluster.is_here(server) else "silent"
+            if row["state"] == NOT_RUNNING and self.cluster.has_keys(server) and self.has_run(server):
+                with suppress(OSError):
+                    row |= {} if has_data(self.cluster, server) else {"lacks_data": "empty"}
             rows.append(row)
         return rows
+
+
+def has_data(loaded: Cluster, server: int) -> bool:
+    """Return whether a server of this machine has stored anything."""
+    return (loaded.data_directory(server) / "data.mdb").exists()
 
 
 def what_is_missing(status: ClusterStatus) -> str | None:
@@ -169,9 +182,9 @@ def what_is_missing(status: ClusterStatus) -> str | None:
     return f"{waiting}, such as {', '.join(map(str, quorums.completion(usable)))}"
 
 
-def beyond_rebuilding(status: ClusterStatus) -> list[int]:
-    """Return the replicas that lack their data if the rest are too few to rebuild them, or else an empty list."""
-    lacking = status.those(lambda one: one.lacks_data or one.is_rebuilding)
+def beyond_rebuilding(status: ClusterStatus, empty: Iterable[int] = ()) -> list[int]:
+    """Return the replicas that lack their data, with ``empty``, if the rest are too few to rebuild them, or else []."""
+    lacking = sorted({*empty, *status.those(lambda one: one.lacks_data or one.is_rebuilding)})
     rest = mask_of([server for server in range(status.cluster.n) if server not in lacking])
     return lacking if status.cluster.quorums.lacking(rest) else []
 

@@ -6,7 +6,6 @@ import json
 import pytest
 
 from qunfs import cluster
-from qunfs.admin import empty_start
 from qunfs.cli import status_view, top_view
 from qunfs.health import direct_queries
 from qunfs.health.collect import collect
@@ -43,4 +42,4 @@ def test_odd_values_stop_neither_status_nor_top_nor_a_start(made, monkeypatch, c
     print(*top_view._frame(collect(made), *looks))
     text = capsys.readouterr().out
     assert (text.count("operations run"), "\x1b" in text) == (2, False)
-    assert empty_start._has_run(status, 3)
+    assert status.has_run(3)

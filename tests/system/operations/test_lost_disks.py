@@ -1,5 +1,6 @@
 """Servers lose their disks one after the other while a mount works: nothing of what it was told may be lost."""
 
+import json
 import os
 import random
 import shutil
@@ -147,6 +148,9 @@ def test_more_lost_disks_than_the_cluster_stands_are_refused(tmp_path: Path) -> 
         refused = qunfs("up", made.directory)
         assert refused.returncode == 1
         assert "servers 0, 1 have no data any more" in refused.stderr
+        told = json.loads(qunfs("status", c, "--json").stdout)
+        assert "TOO_FEW_DISKS" in [one["code"] for one in told["problem_details"]]
+        assert [row["server"] for row in told["replicas"] if "lacks_data" in row] == [0, 1]
         kept.rename(made.data_directory(0))
         done("up", made.directory, "--durability", "async")
         done("rebuild", made.directory, "--server", "1")
