@@ -154,6 +154,7 @@ class ReplicaStore(VersionStore):
             if clean:
                 self.checkpoint()
                 self._disk.sync()
+                clean = self.is_in(self.location)  # A disk that was mounted over the store has its own marker.
             self._disk.close()
             if clean:
                 _remove_mark(self.location)

@@ -153,6 +153,16 @@ def test_closing_uncleanly_drops_what_was_not_committed(data):
     store.close()
 
 
+def test_closing_does_not_hide_the_loss_on_a_disk_that_was_mounted_meanwhile(data):
+    store = open_store(data, GENESIS)
+    with disks.disk(data, "size=64m"):
+        open_store(data, GENESIS).close(clean=False)
+        (data / "unclean").write_text("async another-boot\n")
+        store.close()
+        with pytest.raises(StorageError, match="the machine went down"):
+            open_store(data, GENESIS)
+
+
 def test_two_processes_cannot_have_the_same_data(data):
     store = open_store(data, GENESIS)
     with pytest.raises(StorageError, match="in use by another server process"):

@@ -12,7 +12,7 @@ import pytest
 @contextmanager
 def disk(path: Path, options: str, image: Path | None = None) -> Iterator[Path]:
     """Mount a disk image, or a tmpfs if none is given.  Skip the test if that is not allowed."""
-    path.mkdir()
+    path.mkdir(exist_ok=True)
     mount = ["mount", "-o", options, *([image] if image else ["-t", "tmpfs", "none"]), path]
     if os.geteuid() != 0 or subprocess.run(mount, check=False).returncode != 0:
         pytest.skip("needs the right to mount a small file system")
