@@ -106,12 +106,18 @@ def dump(
 
 
 def _salvage(directory: Path, file: str, copies: list[Path]) -> int:
+    import sqlite3
+
     from qunfs.admin.salvage import salvage
     from qunfs.cluster import load
+    from qunfs.protocol.model.errors import LocalError
 
     with working(EXIT_FAILED) as on_progress, ExitStack() as stack:
         stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, signal.default_int_handler))
-        written, report = salvage(load(directory), copies, stack.enter_context(_output(file)), on_progress)
+        try:
+            written, report = salvage(load(directory), copies, stack.enter_context(_output(file)), on_progress)
+        except sqlite3.OperationalError as error:  # Its own message would seem to blame a server's disk.
+            raise LocalError(f"a temporary file failed ({error}): free space, or set TMPDIR") from error
     for line in report:
         say(line)
     _print_summary(written, True, "")

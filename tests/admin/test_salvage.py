@@ -17,6 +17,7 @@ import trio
 from qunfs import cluster
 from qunfs.admin import salvage as reading
 from qunfs.cluster import Cluster, Genesis
+from qunfs.dump import salvage as versions
 from qunfs.objects import REGISTRY
 from qunfs.objects.fsck_methods import ASIDE
 from qunfs.objects.genesis import genesis_rows
@@ -284,6 +285,13 @@ def test_sigterm_leaves_no_file(ruin: Ruin, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(reading, "dated", lambda *_: signal.raise_signal(signal.SIGTERM))
     ruin.salvage(code=130)
     assert list(ruin.file.parent.iterdir()) == [ruin.cluster.directory]
+
+
+def test_a_full_temporary_directory_is_named(ruin: Ruin, monkeypatch: pytest.MonkeyPatch) -> None:
+    ruin.write([0])
+    monkeypatch.setattr(versions, "_SCHEMA", versions._SCHEMA + "PRAGMA max_page_count = 1;")
+    ruin.salvage(code=1)
+    assert "TMPDIR" in ruin.output
 
 
 def test_a_running_server_is_refused(ruin: Ruin) -> None:
