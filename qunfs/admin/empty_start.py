@@ -34,11 +34,14 @@ def require_may_start_empty(loaded: Cluster, empty: Sequence[int]) -> list[int]:
             status = status_of_others(loaded, empty[0])
         except LocalError:  # The server cannot start with these keys, and will report that itself.
             return []
-        lost = [server for server in empty if status.has_run(server)]
+        # One replica's word is enough if it is on this machine: those that could confirm it may all be empty.
+        own = [one for server, one in status.replicas.items() if loaded.is_here(server)]
+        lost = [server for server in empty if status.has_run(server) or any(one.has_seen_start(server) for one in own)]
         if not lost:
             return []
         if time.monotonic() > until or not status.those(lambda one: one.is_starting):
-            require_spare(loaded, lost, [server for server in rebuilding(status) if server not in lost])
+            unfit = {*rebuilding(status), *status.those(lambda one: one.count("damaged_objects"))}
+            require_spare(loaded, lost, sorted(unfit - set(lost)))
             return lost
         time.sleep(0.2)
 
@@ -51,7 +54,7 @@ def require_spare(loaded: Cluster, fresh: Sequence[int], others: Sequence[int]) 
     if others:
         raise LocalError(
             f"{who} cannot start empty now: {named('server', others)} {'is' if len(others) == 1 else 'are'} down, "
-            f"starting or rebuilding, {limit}; see: qunfs status {shlex.quote(str(loaded.directory))}"
+            f"starting or rebuilding, or damaged, {limit}; see: qunfs status {shlex.quote(str(loaded.directory))}"
         )
     raise LocalError(
         f"{who} {'has' if len(fresh) == 1 else 'have'} no data any more, {limit}: bring the data back if "

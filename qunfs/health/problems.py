@@ -169,7 +169,7 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
             _UNACKNOWLEDGED: (Code.START_UNACKNOWLEDGED, replica.is_unnoted, ""),
             "disk full": (Code.DISK_FULL, replica.is_full, ""),
             "disk nearly full": (Code.DISK_SPACE_LOW, replica.is_nearly_full and not replica.is_full, ""),
-            "its files were deleted while it runs": (Code.DATA_DELETED, replica.has_deleted_files, ""),
+            "its files were deleted, or hidden by a mount": (Code.DATA_DELETED, replica.has_deleted_files, ""),
             "has damaged data": (Code.DATA_DAMAGED, damaged > 0, damage),
             "goes by an older cluster.toml": (Code.CONFIG_OUTDATED, version < latest, outdated),
             "goes by a fork of this machine's cluster.toml": (Code.CONFIG_FORKED, server in forks, ""),

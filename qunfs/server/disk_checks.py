@@ -21,8 +21,11 @@ def require_own_disk(directory: Path, server: int) -> None:
         )
 
 
-def is_unmounted(directory: Path, accept_loss: bool) -> bool:
-    """Return whether a data directory has been a mount point, and is none now.  ``accept_loss`` forgets the former."""
+def track_mount(directory: Path, accept_loss: bool) -> bool:
+    """Record that a data directory is a mount point, and return whether it has been one but is none now.
+
+    ``accept_loss`` deletes the record.
+    """
     marker, is_mounted = directory.with_name(f"{directory.name}.mounted"), os.path.ismount(directory.resolve())
     with suppress(OSError):  # The server's own directory may be read-only.
         if is_mounted:

@@ -40,7 +40,7 @@ from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.registers.messages import is_about_registers
 from qunfs.server.checkpoints import CheckpointScheduler
 from qunfs.server.compaction import CompactionScheduler
-from qunfs.server.disk_checks import is_unmounted
+from qunfs.server.disk_checks import track_mount
 from qunfs.server.fair_scheduler import FairScheduler
 from qunfs.server.lmdb_rows import Durability
 from qunfs.server.peer_links import QUEUED_FOR_PEER_MAX as QUEUED_FOR_PEER_MAX
@@ -690,7 +690,7 @@ def _run_once(
         service.on_reload = carried.on_reload
         if carried.on_service is not None:
             carried.on_service(service)
-        service.begin(is_unmounted(cluster.data_directory(server), accept_loss))
+        service.begin(track_mount(cluster.data_directory(server), accept_loss))
         service.listen()
         garbage_collection.collect_rarely()
         clean = False

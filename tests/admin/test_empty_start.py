@@ -6,11 +6,12 @@ import pytest
 
 import qunfs
 from qunfs import cluster
-from qunfs.admin.empty_start import has_data, rebuilding
+from qunfs.admin.empty_start import has_data, rebuilding, require_may_start_empty
 from qunfs.cli.rebuild import rebuild
 from qunfs.cli.up import up
 from qunfs.cluster import config_updates
 from qunfs.health.direct_queries import status_of_others
+from qunfs.health.replicas import ClusterStatus
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import eventually
@@ -72,3 +73,16 @@ def test_data_is_not_set_aside_under_a_file_with_which_the_server_would_not_star
     with pytest.raises(LocalError, match="version 1 is older than version 2"):
         rebuild(made.directory, 3, from_nothing=True, force=True)
     assert made.data_directory(3).exists()
+
+
+@pytest.mark.parametrize(
+    ("answers", "empty"),
+    [([{}, *[None] * 5], [1, 2, 3, 4, 5]), ([{}, {}, {}, {}, {"damaged_objects": 1}, None], [5])],
+    ids=["only one remembers", "beside a damaged one"],
+)
+def test_empty_servers_that_could_not_be_rebuilt_are_refused(tmp_path, monkeypatch, answers, empty):
+    made = cluster.create(tmp_path / "c")
+    status = ClusterStatus(made, [None if one is None else one | {"lives": [(0, 1)] * 6} for one in answers])
+    monkeypatch.setattr("qunfs.admin.empty_start.status_of_others", lambda *_: status)
+    with pytest.raises(LocalError):
+        require_may_start_empty(made, empty)

@@ -113,6 +113,11 @@ def test_a_server_that_is_only_down_is_no_reason_to_salvage(made):
     assert codes(problems(view)) == ["UNAVAILABLE", "DATA_MISSING", "REPLICA_DOWN"]
 
 
+def test_a_damaged_server_cannot_rebuild_another(made):
+    view = view_of(made, {2: {"stage": "asking", "lacks_data": "empty"}, 3: {"damaged_objects": 1}})
+    assert codes(problems(view)) == ["TOO_FEW_DISKS", "DATA_MISSING", "DATA_DAMAGED"]
+
+
 def test_rebuilds_that_cannot_finish_point_to_salvage(made):
     view = view_of(made, {2: {"stage": "learning"}, 3: {"stage": "learning"}})
     assert [one.remedy.endswith("--salvage") for one in problems(view)] == [False, True, True, True]
