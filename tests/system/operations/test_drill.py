@@ -138,7 +138,8 @@ class Drill:
         self.admin(f"cd /root; qunfs dump c names.dump --salvage --data {' --data '.join(left)}")
         restore = block_with("backup.md", "contents serve").partition("\n")[2]
         assert "0 files lost" in self.admin(f"cd /root\n{restore}")
-        self.admin("qunfs mount /root/d /mnt/check; /opt/tests/workload check /mnt/check; cmp /mnt/check/bash /bin/bash")
+        self.admin("qunfs mount /root/d /mnt/check; /opt/tests/workload check /mnt/check")
+        self.admin("cmp /mnt/check/bash /bin/bash")
 
     def upgrade(self) -> None:
         renew_units, restart = block_with("upgrade.md", "--restart").splitlines()
