@@ -12,7 +12,7 @@ from qunfs import cluster
 from qunfs.cluster import resizing
 from qunfs.protocol.model.quorum import threshold
 from tests.support import disks
-from tests.support.clusters import ASYNC, up
+from tests.support.clusters import ASYNC, status, up
 from tests.support.programs import done, said
 
 pytestmark = pytest.mark.full
@@ -55,11 +55,11 @@ def test_a_disk_that_is_too_small_for_both_copies(tmp_path: Path, mounts: ExitSt
     made = cluster.create(c := tmp_path / "c", b=0, t=1)
     data = mount(mounts, made.data_directory(0), 14)
     with up(c, *ASYNC):
-        done("status", c, "--check", "--timeout", 60)
+        said("status", c, "--check", "--timeout", 60, code=1)  # It works, but the disk is nearly full.
         assert "move that to another disk" in said("rebuild", c, "--server", 0, "--from-nothing", code=1)
         shutil.move(data / "old1", tmp_path)
         done("rebuild", c, "--server", 0)
-        done("status", c, "--check", "--timeout", 60)
+        assert [one["code"] for one in status(made)["problem_details"]] == ["DISK_SPACE_LOW"]
 
 
 def test_a_resize_deletes_nothing_on_a_mounted_disk(tmp_path: Path, mounts: ExitStack) -> None:
