@@ -23,7 +23,7 @@ from qunfs.admin.servers import running_here, start
 from qunfs.admin.session import OBJECTS_KEPT
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import named
-from qunfs.base.paths import remove_unless_mounted, sync_directory
+from qunfs.base.paths import is_mount_point, remove_unless_mounted, sync_directory
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.encryption import ContentsCipher
 from qunfs.cluster import FILE_NAME, Cluster, keys, load, resizing
@@ -173,7 +173,7 @@ class ResizeRun:
         self._clean_up(back, self._new)
         for server in range(self._new.n):
             folder = self._new.server_directory(server)
-            for disk in (path for path in (folder, *folder.glob("*")) if path.is_symlink() or os.path.ismount(path)):
+            for disk in (path for path in (folder, *folder.glob("*")) if path.is_symlink() or is_mount_point(path)):
                 self._say(f"the copy of new server {server} stays in {disk.resolve()}; you may remove it")
             remove_unless_mounted(folder)
         return back

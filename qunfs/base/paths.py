@@ -75,9 +75,25 @@ def make_folder(path: Path) -> None:
             give_to_owner(path)
 
 
+def is_mount_point(path: Path) -> bool:
+    """Return whether something is mounted at a path.  Unlike :func:`os.path.ismount`, this also sees bind mounts."""
+
+    def mount_id(of: Path) -> list[str]:
+        opened = os.open(of, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
+        try:
+            return [line for line in Path(f"/proc/self/fdinfo/{opened}").read_text().splitlines() if "mnt_id" in line]
+        finally:
+            os.close(opened)
+
+    try:
+        return mount_id(path) != mount_id(path.parent.resolve())
+    except OSError:
+        return os.path.ismount(path)
+
+
 def remove_unless_mounted(folder: Path) -> None:
     """Try to delete a directory, unless it or an entry is a mount point.  That disk may hold other data."""
-    if not any(map(os.path.ismount, (folder, *folder.glob("*")))):
+    if not any(map(is_mount_point, (folder, *folder.glob("*")))):
         shutil.rmtree(folder, ignore_errors=True)
 
 
