@@ -1,6 +1,9 @@
 """Set a server's data aside, and help the server to rebuild."""
 
 from collections.abc import Callable
+from concurrent.futures.process import BrokenProcessPool, ProcessPoolExecutor
+from contextlib import suppress
+from multiprocessing import get_context
 from pathlib import Path
 from typing import Final
 
@@ -32,6 +35,7 @@ def discard(cluster: Cluster, server: int, force: bool) -> Path | None:
         raise LocalError(f"server {server} is not on this machine: run the same command on its machine")
     require_redundancy(cluster, server)
     require_link_target(cluster.data_directory(server))
+    require_own_data(cluster, server)
     if force:
         # Check now, or the start would be refused only after the data is gone.
         require_may_start_empty(cluster, [server])
@@ -39,6 +43,18 @@ def discard(cluster: Cluster, server: int, force: bool) -> Path | None:
         stop_safety.require(collect_servers(cluster), stop_safety.Action.REBUILD, server)
     systemd_units.stop(cluster, [server])
     return set_data_aside(cluster, server)
+
+
+def require_own_data(cluster: Cluster, server: int) -> None:
+    """Raise LocalError if a stopped server's directory holds another server's data."""
+    from qunfs.server.disk_checks import require_own_disk
+
+    # Read in a child process: the database may be so damaged that reading it crashes.
+    with ProcessPoolExecutor(1, get_context("fork")) as child, suppress(BrokenProcessPool):
+        try:
+            child.submit(require_own_disk, cluster.data_directory(server), server).result()
+        except StorageError as error:
+            raise LocalError(str(error)) from error
 
 
 def set_data_aside(cluster: Cluster, server: int) -> Path | None:

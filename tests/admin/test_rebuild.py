@@ -4,6 +4,7 @@ import os
 from contextlib import closing
 from pathlib import Path
 
+import msgpack
 import pytest
 
 from qunfs import cluster
@@ -11,6 +12,9 @@ from qunfs.cluster import Cluster, config_updates
 from qunfs.protocol.model.errors import LocalError
 from qunfs.server.store import open_store
 from tests.support.commands import here
+from tests.support.files_as_found import files_in
+
+COMMANDS = ["rebuild {} --server 2 --from-nothing --force", "server replace {} 2 --force"]
 
 
 @pytest.fixture
@@ -27,7 +31,19 @@ def test_the_released_function_sets_data_aside(stopped: Cluster) -> None:
     assert ((aside / "data.mdb").exists(), (data / "data.mdb").exists()) == (True, False)
 
 
-@pytest.mark.parametrize("command", ["rebuild {} --server 2 --from-nothing --force", "server replace {} 2 --force"])
+@pytest.mark.full
+@pytest.mark.parametrize("command", COMMANDS)
+def test_the_data_of_another_server_is_not_set_aside(stopped: Cluster, command: str) -> None:
+    with closing(open_store(data := stopped.data_directory(2), {})) as store:
+        store.set_note(b"starts", msgpack.packb((3, True, [1])))
+        store.commit()
+    before = files_in(data)
+    with pytest.raises(LocalError, match="data of server 3"):
+        here(*[word.format(stopped.directory) for word in command.split()])
+    assert (cluster.load(stopped.directory).version, files_in(data)) == (1, before)
+
+
+@pytest.mark.parametrize("command", COMMANDS)
 def test_nothing_changes_while_the_linked_disk_is_missing(stopped: Cluster, tmp_path: Path, command: str) -> None:
     stopped.data_directory(2).symlink_to(tmp_path / "disk")
     with pytest.raises(LocalError, match="mount its disk"):
