@@ -64,7 +64,7 @@ class RowComparison:
         """Report the replicas whose page differs.  For each version with more rows, yield the next key."""
         versions: defaultdict[object, dict[tuple[Code, bytes], list[int]]] = defaultdict(dict)
         for server, result in results.items():
-            if result.code in (Code.OK, Code.DELEGATED):  # A refusal may only mean that it has another cluster.toml.
+            if result.code in (Code.OK, Code.DELEGATED):
                 versions[result.lts].setdefault((result.code, result.answer), []).append(server)
         for answers in versions.values():
             (code, answer), most = max(answers.items(), key=lambda item: len(item[1]))
@@ -83,8 +83,10 @@ class RowComparison:
 
         async def ask(server: int) -> None:
             reply = await self._replicas.ask(server, Query(tuple(items)), PATIENCE_S)
-            if isinstance(reply, QueryReply) and len(reply.results) == len(pages):
-                replies[server] = reply.results
+            results = reply.results if isinstance(reply, QueryReply) else ()
+            # A refusal may only mean that it has an older release or another cluster.toml.
+            if len(results) == len(pages) and all(one.code is not Code.BAD_ARGUMENT for one in results):
+                replies[server] = results
 
         async with trio.open_nursery() as nursery:
             for server in self.servers:

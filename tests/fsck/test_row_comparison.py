@@ -61,6 +61,7 @@ async def test_a_refusal_proves_nothing():
     harness = ScanHarness()
     harness.lies = {1: changing(lambda result: result._replace(code=Code.BAD_ARGUMENT, answer=b""))}
     assert await culprits(harness) == []
+    assert [note for note in (await harness.fsck()).notes if "replica 1" in note], "it was not compared"
 
 
 async def test_liars_cannot_outvote_a_replica_that_is_alone_with_them():
