@@ -17,6 +17,7 @@ from qunfs.protocol.client.query_rule import (
     newest_snapshot,
     unanimous_answer,
 )
+from qunfs.protocol.model.evidence import outvoted
 from qunfs.protocol.model.history import LogicalTimestamp, ObjectHistorySet
 from qunfs.protocol.model.lease import split_leases
 from qunfs.protocol.model.messages import QueryItem, QueryReply, rows_digest
@@ -180,7 +181,7 @@ class QueryRound(Reading):
             self.ask_otherwise()
         elif isinstance(judgement, Agreed):
             if len(parts) > 1:
-                self.contradicted |= _contradicted(parts, judgement)
+                self.contradicted |= _contradicted(self._quorums, parts, judgement)
             for fresh, servers in parts:  # All servers that gave the accepted answer computed it at the same version.
                 if servers & judgement.servers:
                     item.version = fresh[0].lt
@@ -295,7 +296,7 @@ def _versions(joint: tuple[Fresh, ...]) -> Versions:
     return tuple([fresh.lt for fresh in joint])
 
 
-def _contradicted(parts: Parts, agreed: Agreed) -> int:
+def _contradicted(quorums: QuorumSystem, parts: Parts, agreed: Agreed) -> int:
     """Return the bitmap of the servers that ran the query on the agreed versions but report a different result.
 
     Refusals are not compared: they are not answers, and they differ for servers that were asked for digests.
@@ -305,12 +306,14 @@ def _contradicted(parts: Parts, agreed: Agreed) -> int:
     for joint, servers in parts:
         if servers & agreed.servers and (joint[0].code, joint[0].answer) == right:
             at = _versions(joint)
-    wrong = 0
+    alike, wrong = 0, 0
     for joint, servers in parts:
         told = (joint[0].code, joint[0].answer)
-        if told != right and _is_answer(told[0]) and _is_answer(agreed.code) and _versions(joint) == at:
+        if told == right:
+            alike |= servers
+        elif _is_answer(told[0]) and _is_answer(agreed.code) and _versions(joint) == at:
             wrong |= servers
-    return wrong
+    return outvoted(quorums, alike, wrong)
 
 
 def _merged(parts: Parts) -> Parts:

@@ -13,6 +13,7 @@ from qunfs.protocol.client.quorum_rpc import SETTLE_MIN_S, MatchingReplies, Phas
 from qunfs.protocol.client.repair_plan import Inline, Prepared
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.model.authenticator import MAC_BYTES
+from qunfs.protocol.model.evidence import outvoted
 from qunfs.protocol.model.history import Candidate, Kind, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.messages import Adopt, Shown, Status, UpdateReply, pack_update, pack_update_body
 from qunfs.protocol.model.operation import Code
@@ -213,12 +214,14 @@ class UpdateRound(Phase):
 
         No correct server does that: if it has not run the method, it gives no answer or refuses.
         """
-        wrong = 0
+        alike, wrong = 0, 0
         for reply, servers in self.update_replies():
             status, code, answer, _, _ = reply
-            if _has_run_method(status, answer) and (code, answer) != (outcome.code, outcome.answer):
+            if (code, answer) == (outcome.code, outcome.answer):
+                alike |= servers
+            elif _has_run_method(status, answer):
                 wrong |= servers
-        return wrong if self._answer_needed else 0
+        return outvoted(self._quorums, alike, wrong) if self._answer_needed else 0
 
     def turn(self) -> float:
         """Return the seconds until this client's time slice, at most what some correct server asks for, or 0."""

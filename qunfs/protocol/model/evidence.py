@@ -174,6 +174,14 @@ class Evidence:
         return Finding(server, ground, proof, count, first, last, text, tuple(others) if disagree else ())
 
 
+def outvoted(quorums: QuorumSystem, right: int, wrong: int) -> int:
+    """Return the bitmap ``wrong`` if it is evidence to differ from the servers in ``right``, and otherwise 0.
+
+    With b=0 the first answer is accepted, and it may come from a bad disk.  Then only a minority is blamed.
+    """
+    return 0 if quorums.exceeds_malevolent(1) and right.bit_count() <= wrong.bit_count() else wrong
+
+
 def is_vouched_for(quorums: QuorumSystem, server: int, tellers: Iterable[int]) -> bool:
     """Return whether more servers than can be Byzantine accuse ``server``.  Fewer could be colluding."""
     return quorums.exceeds_malevolent(mask_of([teller for teller in set(tellers) if teller != server]))

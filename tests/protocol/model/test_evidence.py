@@ -132,16 +132,17 @@ def test_another_answer_than_what_counts_is_a_lie_and_none_is_not() -> None:
 LATER = history_of(RECORD, method_at(2, A, on=RECORD, digest=b"g"))
 
 
-def _queried(*told: tuple[ReplicaHistory, Code, bytes], large: bool = False) -> int:
+def _queried(*told: tuple[ReplicaHistory, Code, bytes], large: bool = False, quorums=Q) -> int:
     fetch = SIMULATED.find("ledger.fetch", 1)
     assert fetch is not None
     call = Call("ledger.fetch", ((A, LEDGER),), pack(None), CREDENTIALS, large=large)
     item = Item(call, fetch, Operation((A,), (LEDGER,), call.method, 1, call.argument, CREDENTIALS))
-    query_round = QueryRound(Q, HistoryCache(Q, Trust(Q)), [item], range(6), 0 if large else None, False, 100)
+    cache = HistoryCache(quorums, Trust(quorums))
+    query_round = QueryRound(quorums, cache, [item], range(quorums.n), 0 if large else None, False, 100)
     for server, (history, code, answer) in enumerate(told):
         query_round.message(server)
         reply = QueryReply((QueryResult(code, (history.head.lt,), answer, (Shown(history, b""),)),))
-        query_round.take_untrusted(server, reply.pack(query_round.number), 6)
+        query_round.take_untrusted(server, reply.pack(query_round.number), quorums.n)
     query_round.note_new()
     query_round.judge(True)
     assert item.result is not None
@@ -153,6 +154,12 @@ def test_another_answer_at_the_same_version_is_a_lie() -> None:
     assert _queried(*[right] * 5) == 0
     assert _queried(*[right] * 4, (TAKEN, Code.OK, b"wrong")) == 0b10000
     assert _queried(*[right] * 4, (TAKEN, Code.FAILED, b"wrong")) == 0b10000
+
+
+def test_with_b_0_a_damaged_answer_accuses_no_correct_server() -> None:
+    right, wrong = (TAKEN, Code.OK, b"right"), (TAKEN, Code.OK, b"wrong")
+    assert _queried(wrong, right, right, quorums=threshold(0, 1)) == 0
+    assert _queried(right, right, wrong, quorums=threshold(0, 1)) == 0b100
 
 
 def test_answers_at_other_versions_and_refusals_are_no_lies() -> None:
