@@ -34,7 +34,9 @@ def own(request):
 
 def test_starts(process): pass
 def test_shares(process): now[0] += 1
-def test_pure(): pass
+@pytest.mark.timeout(600, method="thread")
+def test_pure():
+    assert sum(isinstance(thread, threading.Timer) for thread in threading.enumerate()) == 1
 def test_clock(): trio.run(trio.sleep, 0)
 def test_thread():
     threading.Thread().start()

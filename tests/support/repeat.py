@@ -87,6 +87,7 @@ class _Repeater:
     def pytest_runtest_protocol(self, item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
         if self._is_repeating:
             return None
+        item.ihook.pytest_timeout_cancel_timer(item=item)  # Each run starts its own, and would leave this one armed.
         self._is_repeating, before, runs, done = True, self._uses.total(), max(2, self._runs), 0
         while done < runs - 1:
             began = perf_counter()
