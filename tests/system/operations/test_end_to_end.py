@@ -43,6 +43,7 @@ def test_a_mount_works_when_the_command_returns_and_is_gone_after_umount(six: Cl
     assert record.mountpoint == str(tmp_path)
     (tmp_path / "d").mkdir()
     (tmp_path / "d" / "f").write_text("hello")
+    shutil.rmtree(tmp_path / "d")
     again = qunfs("mount", six.directory, tmp_path)
     assert again.returncode == 1
     assert "something is mounted there; first: qunfs umount" in again.stderr
