@@ -1,4 +1,4 @@
-"""Real programs on cold mounts that fetch ahead, beside another mount; test_ahead.py counts their round trips."""
+"""Real programs on cold mounts that fetch ahead, beside another mount; test_prefetch.py counts their round trips."""
 
 import os
 import subprocess

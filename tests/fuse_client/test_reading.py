@@ -1,7 +1,7 @@
 """Reading another mount's files: how many round trips an open takes, and that it sees nothing older for it.
 
 The handlers run on real replicas in this process, by a simulated clock.  ``Reader.open`` stands in for the kernel;
-``test_opening_by_path.py`` has the real one.
+``test_path_resolver.py`` has the real one.
 """
 
 import errno

@@ -1,4 +1,4 @@
-"""One deterministic scene for each rule of docs/internals/mirror.md.  test_resize_rules.py has those of the lists."""
+"""One deterministic test for each rule of docs/internals/mirror.md.  tests/resize/test_objects.py covers the lists."""
 
 from collections.abc import Callable
 from dataclasses import replace
