@@ -1,4 +1,4 @@
-"""Starts the processes of ``served.py`` by forking one that has imported it, since imports outlast most tests."""
+"""Start processes of ``fuse_process.py`` by forking one that has imported it, since imports outlast most tests."""
 
 import atexit
 import gc
@@ -34,7 +34,7 @@ def _forker() -> socket.socket:
 
 
 class Forked:
-    """A process that runs ``served.py``, with as much of ``subprocess.Popen`` as the tests use."""
+    """A process that runs ``fuse_process.py``, with as much of ``subprocess.Popen`` as the tests use."""
 
     def __init__(self, words: Sequence[object], stderr: IO[bytes]) -> None:
         self.args = list(map(str, words))
