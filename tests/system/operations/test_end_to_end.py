@@ -35,6 +35,14 @@ def mounted(six: Cluster, tmp_path: Path) -> Iterator[Path]:
         done("up", six.directory, "--durability", "async")
 
 
+@pytest.fixture(autouse=True)
+def _unmounted(tmp_path: Path) -> Iterator[None]:
+    """Remove the mount of a failed test.  Without its replicas, it would block whoever cleans the directory."""
+    yield
+    if mounts.filesystem_at(tmp_path):
+        done("umount", tmp_path, "--lazy")
+
+
 @pytest.mark.quick
 def test_a_mount_works_when_the_command_returns_and_is_gone_after_umount(six: Cluster, tmp_path: Path) -> None:
     done("mount", six.directory, tmp_path)
