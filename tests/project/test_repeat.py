@@ -32,11 +32,11 @@ def process():
 def own(request):
     note(request.node.name)
 
-def test_starts(process): pass
-def test_shares(process): now[0] += 1
 @pytest.mark.timeout(600, method="thread")
-def test_pure():
+def test_starts(process):
     assert sum(isinstance(thread, threading.Timer) for thread in threading.enumerate()) == 1
+def test_shares(process): now[0] += 1
+def test_pure(): pass
 def test_clock(): trio.run(trio.sleep, 0)
 def test_thread():
     threading.Thread().start()
