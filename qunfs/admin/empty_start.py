@@ -1,8 +1,8 @@
-"""Decide whether a server may start without its data.
+"""Tell a command in advance whether a server without its data could be rebuilt.
 
-Such a server is rebuilt from a quorum of the others, and counts as faulty until then.  If too many start empty, none
-can be rebuilt, and their old data is no longer accepted, even if its disk was merely unmounted.  Unlike the check
-before stopping a server (:mod:`qunfs.health.stop_safety`), this one must let a new cluster start.
+A replica protects itself: it waits until the others can rebuild it (:mod:`qunfs.protocol.replica.startup`).  This check
+lets commands fail at once instead, before they have created or set aside anything.  Unlike the check before stopping a
+server (:mod:`qunfs.health.stop_safety`), it must let a new cluster start.
 """
 
 import shlex
@@ -14,17 +14,13 @@ from qunfs.base.formatting import named
 from qunfs.cluster import Cluster
 from qunfs.health.direct_queries import status_of_others
 from qunfs.health.replicas import ClusterStatus
+from qunfs.health.replicas import has_data as has_data
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.scan.replica_status import StartupStage
 
 BEGIN_SECONDS_MAX: Final = 5.0
 """Maximum time to wait for newly started replicas to hear from each other."""
-
-
-def has_data(loaded: Cluster, server: int) -> bool:
-    """Return whether a server of this machine has stored anything."""
-    return (loaded.data_directory(server) / "data.mdb").exists()
 
 
 def require_may_start_empty(loaded: Cluster, empty: Sequence[int]) -> list[int]:
@@ -38,11 +34,14 @@ def require_may_start_empty(loaded: Cluster, empty: Sequence[int]) -> list[int]:
             status = status_of_others(loaded, empty[0])
         except LocalError:  # The server cannot start with these keys, and will report that itself.
             return []
-        lost = [server for server in empty if _has_run(status, server)]
+        # One replica's word is enough if it is on this machine: those that could confirm it may all be empty.
+        own = [one for server, one in status.replicas.items() if loaded.is_here(server)]
+        lost = [server for server in empty if status.has_run(server) or any(one.has_seen_start(server) for one in own)]
         if not lost:
             return []
         if time.monotonic() > until or not status.those(lambda one: one.is_starting):
-            require_spare(loaded, lost, [server for server in rebuilding(status) if server not in lost])
+            unfit = {*rebuilding(status), *status.those(lambda one: one.count("damaged_objects"))}
+            require_spare(loaded, lost, sorted(unfit - set(lost)))
             return lost
         time.sleep(0.2)
 
@@ -55,17 +54,17 @@ def require_spare(loaded: Cluster, fresh: Sequence[int], others: Sequence[int]) 
     if others:
         raise LocalError(
             f"{who} cannot start empty now: {named('server', others)} {'is' if len(others) == 1 else 'are'} down, "
-            f"starting or rebuilding, {limit}; see: qunfs status {shlex.quote(str(loaded.directory))}"
+            f"starting or rebuilding, or damaged, {limit}; see: qunfs status {shlex.quote(str(loaded.directory))}"
         )
     raise LocalError(
         f"{who} {'has' if len(fresh) == 1 else 'have'} no data any more, {limit}: bring the data back if "
-        "a disk is merely not mounted; otherwise load a dump into a new cluster"
+        "a disk is merely not mounted; otherwise save the rest with: qunfs dump DIR FILE --salvage"
     )
 
 
 def rebuilding(status: ClusterStatus) -> list[int]:
     """Return the replicas that are rebuilding, or may be about to."""
-    return status.those(lambda one: one.stage in (StartupStage.ANNOUNCING, StartupStage.REBUILDING))
+    return status.those(lambda one: one.lacks_data or one.stage in (StartupStage.ANNOUNCING, StartupStage.REBUILDING))
 
 
 def require_redundancy(cluster: Cluster, server: int) -> None:
@@ -79,8 +78,3 @@ def require_redundancy(cluster: Cluster, server: int) -> None:
 
 def _can_do_without(cluster: Cluster, servers: Sequence[int]) -> bool:
     return cluster.quorums.contains_quorum((1 << cluster.n) - 1 & ~mask_of(servers))
-
-
-def _has_run(status: ClusterStatus, server: int) -> bool:
-    """Return whether enough replicas remember an earlier start of a server that at least one of them is correct."""
-    return status.is_believed(set(status.those(lambda one: one.has_seen_start(server))) - {server})

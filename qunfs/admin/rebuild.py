@@ -1,12 +1,16 @@
 """Set a server's data aside, and help the server to rebuild."""
 
 from collections.abc import Callable
+from concurrent.futures.process import BrokenProcessPool, ProcessPoolExecutor
+from contextlib import suppress
+from multiprocessing import get_context
 from pathlib import Path
 from typing import Final
 
 import trio
 
 from qunfs.admin.empty_start import require_may_start_empty, require_redundancy
+from qunfs.base.paths import require_link_target
 from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
@@ -14,7 +18,7 @@ from qunfs.health import stop_safety
 from qunfs.health.collect import collect_servers
 from qunfs.health.replicas import progress
 from qunfs.host import processes, systemd_units
-from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.errors import LocalError, StorageError
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.scan.abandoned_records import AbandonedRecords
 from qunfs.scan.lagging import refresh
@@ -27,18 +31,40 @@ SILENT_S_MAX: Final = 30.0
 
 def discard(cluster: Cluster, server: int, force: bool) -> Path | None:
     """Stop a server and move its data aside.  Return the new path, or None if it had no data.  Raises LocalError."""
-    from qunfs.server.store import set_aside
-
     if not cluster.is_here(server):
         raise LocalError(f"server {server} is not on this machine: run the same command on its machine")
     require_redundancy(cluster, server)
+    require_link_target(cluster.data_directory(server))
+    require_own_data(cluster, server)
     if force:
         # Check now, or the start would be refused only after the data is gone.
         require_may_start_empty(cluster, [server])
     else:
         stop_safety.require(collect_servers(cluster), stop_safety.Action.REBUILD, server)
     systemd_units.stop(cluster, [server])
-    return set_aside(cluster.data_directory(server)) if cluster.data_directory(server).exists() else None
+    return set_data_aside(cluster, server)
+
+
+def require_own_data(cluster: Cluster, server: int) -> None:
+    """Raise LocalError if a stopped server's directory holds another server's data."""
+    from qunfs.server.disk_checks import require_own_disk
+
+    # Read in a child process: the database may be so damaged that reading it crashes.
+    with ProcessPoolExecutor(1, get_context("fork")) as child, suppress(BrokenProcessPool):
+        try:
+            child.submit(require_own_disk, cluster.data_directory(server), server).result()
+        except StorageError as error:
+            raise LocalError(str(error)) from error
+
+
+def set_data_aside(cluster: Cluster, server: int) -> Path | None:
+    """Set a stopped server's data aside.  Return the new path, or None if it had no data.  Raises LocalError."""
+    from qunfs.server.store import set_aside
+
+    try:
+        return set_aside(cluster.data_directory(server)) if cluster.data_directory(server).exists() else None
+    except StorageError as error:
+        raise LocalError(str(error)) from error
 
 
 async def await_ready(

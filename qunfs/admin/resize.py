@@ -17,13 +17,13 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
-from qunfs.admin.contents import bar
+from qunfs.admin.contents import bar, carry_losses
 from qunfs.admin.membership_changes import reload_replicas
 from qunfs.admin.servers import running_here, start
 from qunfs.admin.session import OBJECTS_KEPT
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import named
-from qunfs.base.paths import sync_directory
+from qunfs.base.paths import is_mount_point, remove_unless_mounted, sync_directory
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.encryption import ContentsCipher
 from qunfs.cluster import FILE_NAME, Cluster, keys, load, resizing
@@ -173,9 +173,9 @@ class ResizeRun:
         self._clean_up(back, self._new)
         for server in range(self._new.n):
             folder = self._new.server_directory(server)
-            for link in filter(os.path.islink, (folder, *folder.glob("*"))):
-                self._say(f"the copy of new server {server} stays in {link.resolve()}; you may remove it")
-            shutil.rmtree(folder, ignore_errors=True)
+            for disk in (path for path in (folder, *folder.glob("*")) if path.is_symlink() or is_mount_point(path)):
+                self._say(f"the copy of new server {server} stays in {disk.resolve()}; you may remove it")
+            remove_unless_mounted(folder)
         return back
 
     # ---- Steps
@@ -356,7 +356,9 @@ async def check_snapshots(
     old, new = cluster.sets()
     source = _OldBlockServers(BlockClient(as_key(old, "seal")))
     try:
-        done = await _scrub(new, superuser_of(new, client, changes=True).name, source, show)
+        name = superuser_of(new, client, changes=True).name
+        await carry_losses(old, new, name)
+        done = await _scrub(new, name, source, show)
     except* LocalError as errors:
         steps = [f"check the snapshots at the new servers: {main_error(errors)}"]
     else:

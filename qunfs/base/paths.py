@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import os
+import shutil
 import stat
 from collections.abc import Iterator
 from pathlib import Path
@@ -31,6 +32,15 @@ def absolute(path: Path) -> Path:
         return path.absolute()
     except FileNotFoundError as error:
         raise LocalError(f"{path}: the current directory was removed; go elsewhere or give absolute paths") from error
+
+
+def require_link_target(path: Path) -> None:
+    """Raise LocalError if a directory is a symbolic link that leads nowhere, as before its disk is mounted."""
+    if path.is_symlink() and not path.exists():
+        raise LocalError(
+            f"{path} links to {path.readlink()}, which is missing: mount its disk; if that is lost, create the "
+            "directory on a new one"
+        )
 
 
 def sync_directory(directory: Path, *, names_only: bool = False) -> None:
@@ -63,6 +73,28 @@ def make_folder(path: Path) -> None:
         path.mkdir(parents=True, exist_ok=True)
         with contextlib.suppress(OSError):
             give_to_owner(path)
+
+
+def is_mount_point(path: Path) -> bool:
+    """Return whether something is mounted at a path.  Unlike :func:`os.path.ismount`, this also sees bind mounts."""
+
+    def mount_id(of: Path) -> list[str]:
+        opened = os.open(of, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
+        try:
+            return [line for line in Path(f"/proc/self/fdinfo/{opened}").read_text().splitlines() if "mnt_id" in line]
+        finally:
+            os.close(opened)
+
+    try:
+        return mount_id(path) != mount_id(path.parent.resolve())
+    except OSError:
+        return os.path.ismount(path)
+
+
+def remove_unless_mounted(folder: Path) -> None:
+    """Try to delete a directory, unless it or an entry is a mount point.  That disk may hold other data."""
+    if not any(map(is_mount_point, (folder, *folder.glob("*")))):
+        shutil.rmtree(folder, ignore_errors=True)
 
 
 @contextlib.contextmanager

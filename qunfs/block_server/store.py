@@ -35,6 +35,7 @@ from qunfs.blocks.messages import (
     Usage,
 )
 from qunfs.blocks.names import NAME_BYTES, name_of
+from qunfs.cluster.model import LOSS_NOTICE
 from qunfs.protocol.model.change_feed_pages import ChangeFeedPage, ChangeLog
 from qunfs.protocol.model.errors import StorageError
 
@@ -98,6 +99,7 @@ class BlockStore:
         """Map from client number to this server's share of that client's quota."""
         self._directory, self._clock, self._opened_ns = directory, clock, clock()
         self._folder = folder = DataDirectory(directory, identity)
+        self._opened = directory.stat()
         missing = [name for name in _DATABASES if folder.lacks(name)]
         self._log = Log(directory, folder.secret, durable)
         self._index = self._retry_without_ballast(lambda: Index(directory))
@@ -184,11 +186,20 @@ class BlockStore:
         entry = self._find(name)
         return entry is not None and self._is_here(entry)
 
+    def require_in_place(self) -> None:
+        """Raise StorageError if the path now leads to another directory, whose segments a PUT would overwrite."""
+        with contextlib.suppress(OSError):
+            if not os.path.samestat(self._opened, self._directory.stat()):
+                raise StorageError(f"{self._directory} was replaced, as when a disk is mounted, and will be reopened")
+
     def condition(self) -> StoreHealth:
         """Check for deleted or truncated files, and return the server's health report."""
         self._folder.require(*_DATABASES)
         self._catch_up()
         self._cut_to_segments()
+        if (notice := self._directory / LOSS_NOTICE).exists():
+            self.losses.note(f"the replica has lost its data, so {self._directory} may lack blocks too")
+            notice.unlink()
         return StoreHealth(self._clock(), self.losses.count(), self._pins.dropped)
 
     def usage(self) -> Usage:

@@ -38,15 +38,34 @@ class Code(Enum):
     NO_SPACE = CRITICAL, NONE, "nothing can be created until there is free space; removing still works"
     BLOCKS_UNWRITABLE = CRITICAL, NONE, "start more block servers, or free space on them"
     RESIZE_PAUSED = CRITICAL, NONE, "if qunfs resize has exited, rerun or --cancel it on its machine: qunfs resize DIR"
+    TOO_FEW_DISKS = WARNING, NONE, "bring back their disks; if those are gone for good: qunfs dump DIR FILE --salvage"
+    DATA_MISSING = WARNING, VOTES | METADATA, "restart it with its own disk; to rebuild it instead, start all others"
     REPLICA_DOWN = WARNING, VOTES | METADATA, "check the network, and its log"
     REPLICA_STARTING = WARNING, VOTES, "start the other servers, or repair its links"
     REPLICA_REBUILDING = WARNING, VOTES | METADATA, "wait for it: qunfs rebuild DIR --server I"
     START_UNACKNOWLEDGED = WARNING, VOTES, "repair its links, and do not restore its disk meanwhile"
     DISK_FULL = WARNING, VOTES, "free space on its disk"
+    DISK_SPACE_LOW = WARNING, NONE, "free space on its disk before it is full"
+    DATA_DELETED = (
+        WARNING,
+        METADATA,
+        "restart no server before qunfs dump DIR FILE has run; then: qunfs rebuild DIR --server I --from-nothing",
+    )
     DATA_DAMAGED = WARNING, METADATA, "check its disk, then run: qunfs rebuild DIR --server I --from-nothing"
     CLOCK_WRONG = WARNING, VOTES, "set its clock"
     LINK_BROKEN = WARNING, VOTES, "check the network between them, and their logs, before you stop a server"
-    SERVER_LIES = WARNING, VOTES | METADATA | BLOCKS, "replace it: qunfs server replace DIR I"
+    SERVER_LIES = (
+        WARNING,
+        VOTES | METADATA | BLOCKS,
+        "a bad disk can be the cause: check it, and run qunfs rebuild DIR --server I --from-nothing; "
+        "if it may have been broken into: qunfs server replace DIR I",
+    )
+    # It has no impact, or one malevolent client could block all maintenance.
+    SERVER_ACCUSED = (
+        WARNING,
+        NONE,
+        "confirm it with qunfs fsck DIR, then rebuild or replace the server; if the client lies, remove that",
+    )
     CONFIG_OUTDATED = WARNING, CONFIG, "bring it the newest cluster.toml, and run there: qunfs accept DIR FILE"
     CONFIG_FORKED = WARNING, CONFIG, "compare the files, and bring one of them to all machines"
     BLOCK_SERVER_DOWN = WARNING, VOTES | BLOCKS, "check the network, and the log of its replica"

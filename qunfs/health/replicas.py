@@ -8,6 +8,7 @@ import errno
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -36,6 +37,11 @@ WORTH_TELLING_S: Final = 5.0
 STARTING: Final = "is starting, and waits until enough others have answered it"
 _CONNECTION_REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 Suspect = dict[str, Any]
+PROOF_FIELDS: Final[dict[str, type]] = {
+    **dict.fromkeys(("server", "incarnation", "count", "first", "last"), int),
+    **dict.fromkeys(("identity", "evidence", "text", "told_by"), str),
+}
+"""The fields of a stored or published proof against a server."""
 _UNPROVEN_SUFFIX: Final = "; unless the reporter lies"
 _LATEST_NS: Final = 1 << 62
 _GROUNDS: Final = {ground.value: ground for ground in (Ground.WRONG_DATA, Ground.MALFORMED)}
@@ -106,6 +112,17 @@ class ClusterStatus:
         server = completing(self.cluster.quorums.exceeds_malevolent, sorted(claims, key=lambda one: -claims[one]))
         return 0 if server is None else claims[server]
 
+    def incarnations(self) -> list[int]:
+        """Return the latest incarnation of each server that at least one correct replica knows of, or else 0."""
+        return [
+            self.highest({teller: one.incarnation_of(server) for teller, one in self.replicas.items()})
+            for server in range(self.cluster.n)
+        ]
+
+    def has_run(self, server: int) -> bool:
+        """Return whether enough replicas remember an earlier start of a server that at least one of them is correct."""
+        return self.is_believed(set(self.those(lambda one: one.has_seen_start(server))) - {server})
+
     def silent(self) -> list[int]:
         """Return the replicas that have not answered."""
         return [server for server in range(self.cluster.n) if server not in self.replicas]
@@ -138,8 +155,16 @@ class ClusterStatus:
             row["unreached"] = [{"server": other, "cause": cause} for other, cause in self.unreached(server).items()]
             is_absent = pid is None and self.why.get(server, _CONNECTION_REFUSED).endswith(_CONNECTION_REFUSED)
             row["state"] = "running" if one else NOT_RUNNING if is_absent and self.cluster.is_here(server) else "silent"
+            if row["state"] == NOT_RUNNING and self.cluster.has_keys(server) and self.has_run(server):
+                with suppress(OSError):
+                    row |= {} if has_data(self.cluster, server) else {"lacks_data": "empty"}
             rows.append(row)
         return rows
+
+
+def has_data(loaded: Cluster, server: int) -> bool:
+    """Return whether a server of this machine has stored anything."""
+    return (loaded.data_directory(server) / "data.mdb").exists()
 
 
 def what_is_missing(status: ClusterStatus) -> str | None:
@@ -157,8 +182,18 @@ def what_is_missing(status: ClusterStatus) -> str | None:
     return f"{waiting}, such as {', '.join(map(str, quorums.completion(usable)))}"
 
 
+def beyond_rebuilding(status: ClusterStatus, empty: Iterable[int] = ()) -> list[int]:
+    """Return the replicas that lack their data, with ``empty``, if the rest are too few to rebuild them, or else []."""
+    lacking = sorted({*empty, *status.those(lambda one: one.lacks_data or one.is_rebuilding)})
+    unfit = {*lacking, *status.those(lambda one: one.count("damaged_objects"))}
+    rest = mask_of([server for server in range(status.cluster.n) if server not in unfit])
+    return lacking if status.cluster.quorums.lacking(rest) else []
+
+
 def progress(server: int, status: ReplicaStatus) -> str:
     """Return a progress line for a replica that is starting or rebuilding."""
+    if status.lacks_data:
+        return f"server {server} lacks its data, and too few others have theirs to rebuild it: see qunfs status"
     if status.is_starting:
         return f"server {server} {STARTING}"
     done, part, size = map(status.count, ("objects_learnt", "learnt_part", "synced_bytes"))
@@ -287,6 +322,11 @@ def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
             yield client.name, answering & ~served
 
 
+def identity_of(cluster: Cluster, server: int) -> str:
+    """Return a text that tells a server from those that had its number before, or get it by replacement or resize."""
+    return f"{cluster.identity.hex()}/{cluster.label(server)}/{cluster.servers[server].replacement.hex()}"
+
+
 def as_suspect(finding: Finding) -> Suspect:
     """Convert evidence of a server's misbehaviour to the dict that mounts publish, with times in epoch seconds."""
     return {
@@ -320,9 +360,16 @@ def suspects(status: ClusterStatus, records: Sequence[MountRecord], others: Sequ
 def _reported_by_replicas(status: ClusterStatus) -> Iterator[Suspect]:
     """Yield the replicas' accusations of each other, merged by accused server and kind of evidence."""
     reports: dict[tuple[int, Ground], dict[int, tuple[int, int, int]]] = {}
+    # An incarnation's number is the time just after its start, in microseconds.  Earlier lies were about other data.
+    began_ns = {server: 1000 * number for server, number in enumerate(status.incarnations())}
     for reporter, one in status.replicas.items():
         for server, name, times, first, last in one.suspects:
-            if name in _GROUNDS and 0 <= server < status.cluster.n and times > 0 and 0 <= first <= last < _LATEST_NS:
+            if (
+                name in _GROUNDS
+                and times > 0
+                and 0 <= first <= last
+                and began_ns.get(server, _LATEST_NS) <= last < _LATEST_NS
+            ):
                 reports.setdefault((server, _GROUNDS[name]), {})[reporter] = (times, first, last)
     for (server, ground), by_reporter in reports.items():
         proof = is_vouched_for(status.cluster.quorums, server, by_reporter)

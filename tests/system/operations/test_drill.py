@@ -4,6 +4,7 @@ The long forms type the guides' examples on nine hosts, and expect the output th
 previous release and uses bundles, and the other uses cards.  The short form takes most of their steps on one host.
 """
 
+import json
 import re
 import textwrap
 
@@ -14,9 +15,10 @@ from tests.support.private_network import GUIDES
 from tests.support.programs import eventually, needs
 from tests.system.operations.hosts import Hosts
 
-pytestmark = [pytest.mark.long, needs("git", "curl", "setfacl")]
+pytestmark = [pytest.mark.long, needs("git", "curl", "rsync", "mkfs.ext4", "setfacl")]
 
 DIR = "/srv/qunfs"
+DISK = "/mnt/disk"
 EXAMPLE = re.compile(r"^(admin|server\d)# (.*\n(?:> .*\n)*)((?:(?!```|admin# |server\d# ).*\n)*)", re.MULTILINE)
 """Matches the host, the command with its further lines, and the output."""
 VARYING = re.compile(r'\d (bytes|[kMGT]i?B)|filesystem="\w+"|time-out|unreachable')
@@ -90,6 +92,55 @@ class Drill:
         self.admin(f"echo '{WORKLOAD}' >/etc/systemd/system/workload.service; touch /var/workload.rounds")
         self.admin("mkdir -p /mnt/qunfs /mnt/check; systemctl daemon-reload; systemctl enable --now workload")
 
+    def move_to_disks(self, host: str, server: int, linked: bool) -> None:
+        """Make a server's ``data`` and ``blocks`` mount points, or links into one disk, as the guide describes."""
+        own = self.hosts.run(host, f"ls -d {DIR}/servers/*{server}").strip()
+        mounts = {"a": DISK} if linked else {"a": f"{own}/data", "b": f"{own}/blocks"}
+        fstab = "".join(f"/var/disks/{disk} {path} none bind 0 0\n" for disk, path in mounts.items())
+        if linked:
+            move = f"mv data blocks /var/disks/a; mkdir {DISK}; ln -s {DISK}/{{data,blocks}} ."
+        else:
+            move = "mv data/* /var/disks/a; mv blocks/* /var/disks/b"
+        self.hosts.run(
+            host,
+            f"systemctl stop qunfs-server@{server}; cd {own}; {move}; printf '{fstab}' >/etc/fstab; "
+            f"chown -h qunfs: * /var/disks/*; qunfs deploy systemd {DIR} -o /etc/systemd/system --force; "
+            f"systemctl daemon-reload; systemctl start qunfs-server@{server}; findmnt {mounts['a']}",
+        )
+        self.hosts.await_check("admin", DIR, 0)
+
+    def boot_with_late_disks(self, code: str, *late: str) -> None:
+        """Reboot all servers, and mount some disks only once ``status`` reports this code for each of their servers."""
+        for host in late:
+            self.hosts.run(host, "mv /etc/fstab /etc/fstab.late")  # or systemd would wait for the disks
+        self.hosts.reboot(*self.units.keys() - {"admin"})
+        expected = {(code, server) for host in late for server in self.units[host]}
+        eventually(self._problems, expected.issubset)
+        for host in late:
+            self.hosts.run(host, "mv /etc/fstab.late /etc/fstab; mount -a; systemctl daemon-reload")
+
+    def _problems(self) -> list[tuple[str, int | None]]:
+        told = json.loads(self.admin(f"qunfs status {DIR} --json 2>/dev/null || true"))
+        return [(one["code"], one["server"]) for one in told["problem_details"]]
+
+    def salvage(self, *lost: str) -> None:
+        """Destroy the disks of some hosts, and get the workload's files into a new cluster as the guide does."""
+        self.admin("systemctl stop workload; umount /mnt/qunfs")
+        for host in lost:
+            self.hosts.run(host, "systemctl kill -s KILL 'qunfs-server@*'; systemctl stop 'qunfs-server@*'")
+            self.hosts.run(host, "rm -r /var/disks/*/*")
+        self.hosts.await_check("admin", DIR, 2)
+        self.admin(f"qunfs down {DIR}; ln -s {DIR} /root/c")
+        left = [host for host, servers in self.units.items() if servers and host not in lost]
+        for host in left:
+            self.hosts.run(host, f"qunfs down {DIR}; systemd-run --uid qunfs $(which qunfs) contents serve {DIR}")
+            self.admin(f"rsync -aS '{host}:{DIR}/servers/*.*/data/' /root/{host}")
+        self.admin(f"cd /root; qunfs dump c names.dump --salvage --data {' --data '.join(left)}")
+        restore = block_with("backup.md", "contents serve").partition("\n")[2]
+        assert "0 files lost" in self.admin(f"cd /root\n{restore}")
+        self.admin("qunfs mount /root/d /mnt/check; /opt/tests/workload check /mnt/check")
+        self.admin("cmp /mnt/check/bash /bin/bash")
+
     def upgrade(self) -> None:
         renew_units, restart = block_with("upgrade.md", "--restart").splitlines()
         for host in self.units:
@@ -122,7 +173,11 @@ class Drill:
         staying = [f"server{number}" for number in (0, 1, 2, 4, 6)]
         addresses = ",".join(f"10.0.0.1{number}:9200" for number in (0, 1, 2, 4, 6, 7))
         assert exits_in(self.admin(f"qunfs resize {DIR} --servers {addresses} || echo exit $?")) == ["exit 3"]
-        start = f"tar -xC {DIR} && qunfs reload {DIR} && qunfs up {DIR}"
+        reuse_disks = (
+            f"cd {DIR}/servers; for kind in data blocks; do new=$(realpath ?/$kind)/new; "
+            "install -d -o qunfs $new; ln -s $new $(echo *.*)/$kind; done; chown -h qunfs *.*/*"
+        )
+        start = f"tar -xC {DIR}; {reuse_disks}; qunfs reload {DIR} && qunfs up {DIR}"
         for server, host in enumerate(staying):
             self.admin(f"qunfs bundle {DIR} --new-server {server} -o - | ssh {host} '{start}'")
         self.admin(f"qunfs bundle {DIR} --new-server 5 -o - | ssh server7 '{SET_UP_FROM_BUNDLE} qunfs-server@5'")
@@ -184,7 +239,8 @@ class Drill:
         for host, servers in self.units.items():
             wanted = [f"qunfs-server@{server}" for server in servers]
             eventually(lambda host=host: self.hosts.servers(host), wanted.__eq__)
-            assert self.hosts.run(host, f"find {DIR}/servers -ignore_readdir_race ! -user qunfs") == ""
+            foreign = self.hosts.run(host, f"find {DIR}/servers -ignore_readdir_race ! -user qunfs ! -name lost+found")
+            assert foreign == ""
         self.admin("systemctl is-active qunfs-upkeep")
         self.verify_data()
 
@@ -271,12 +327,13 @@ def test_on_one_host(drill: Drill) -> None:
 
 
 def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
-    hosts.boot({f"server{server}": f"10.0.0.1{server}" for server in range(6)}, "old")
+    hosts.boot({f"server{server}": f"10.0.0.1{server}" for server in range(6)}, "old", with_disks=True)
     drill.follow("deploying.md", "Bundles")
     drill.follow("deploying.md", "The first client")
     drill.units = {f"server{server}": [server] for server in range(6)}
     for host, (server,) in drill.units.items():
         assert hosts.run(host, f"cd {DIR}; ls */*/key.pem") == f"servers/{server}/key.pem\n"
+        drill.move_to_disks(host, server, linked=server % 2 == 0)
     drill.admin("qunfs umount /mnt/qunfs")
     drill.start_workload()
     drill.verify()
@@ -287,23 +344,30 @@ def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
     drill.upgrade()
     drill.verify()
 
+    drill.boot_with_late_disks("DATA_MISSING", "server1", "server3")
+    drill.verify()
+
     drill.follow("monitoring.md")
-    told = drill.follow("operations.md", "A server does not answer")
+    told = drill.follow("recovery.md", "A server does not answer")
     assert exits_in(told) == ["exit 1", "exit 2"]
     assert "replica 3: refused" in told
     assert "replica 4: " in told
     drill.verify()
 
-    told = drill.follow("operations.md", "A lost disk")
+    told = drill.follow("recovery.md", "A lost disk")
     assert "server 3 is ready" in told
     assert "0 with too few copies; 0 files lost" in told
     drill.verify()
     drill.verify_without("server0", 0)
 
-    hosts.boot({"server6": "10.0.0.16", "server7": "10.0.0.17"})
+    assert "data/old1" in drill.follow("recovery.md", "Damaged data")
+    drill.verify()
+
+    hosts.boot({"server6": "10.0.0.16", "server7": "10.0.0.17"}, with_disks=True)
     drill.replace_with_bundle()
     hosts.run("server3", "systemctl disable --now qunfs-server@3")
     drill.units["server6"] = drill.units.pop("server3")
+    drill.move_to_disks("server6", 3, linked=True)
     drill.verify()
     drill.verify_without("server0", 0)
 
@@ -313,18 +377,22 @@ def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
     drill.restore_volume()
     drill.resize_with_bundles()
     drill.units |= {"server4": [3], "server5": [], "server6": [4], "server7": [5]}
+    drill.move_to_disks("server7", 5, linked=False)
     drill.verify()
     drill.end_sharing()
 
     drill.restore()
     drill.verify()
 
-    drill.reboot()
+    hosts.reboot("admin")
+    drill.boot_with_late_disks("REPLICA_DOWN", "server0", "server2")  # Their links lead nowhere.
     drill.verify()
     drill.verify_without("server0", 0)
     assert drill.admin(f"find {DIR} -path '*/servers/*'") == ""
     assert drill.admin("cmp /mnt/qunfs/bash /bin/bash; cat /mnt/qunfs/note") == "still here\n"
-    drill.admin("systemctl start qunfs-nfs; exec 3<>/dev/tcp/127.0.0.1/2049")
+    drill.admin("systemctl start qunfs-nfs; exec 3<>/dev/tcp/127.0.0.1/2049; systemctl stop qunfs-nfs")
+
+    drill.salvage("server1", "server4")
 
 
 def test_with_cards(hosts: Hosts) -> None:

@@ -1,0 +1,51 @@
+"""Setting a server's data aside, as ``rebuild --from-nothing`` and ``server replace`` do."""
+
+import os
+from contextlib import closing
+from pathlib import Path
+
+import msgpack
+import pytest
+
+from qunfs import cluster
+from qunfs.cluster import Cluster, config_updates
+from qunfs.protocol.model.errors import LocalError
+from qunfs.server.store import open_store
+from tests.support.commands import here
+from tests.support.files_as_found import files_in
+
+COMMANDS = ["rebuild {} --server 2 --from-nothing --force", "server replace {} 2 --force"]
+
+
+@pytest.fixture
+def stopped(tmp_path: Path) -> Cluster:
+    return cluster.create(tmp_path / "c", b=0, t=1)
+
+
+def test_the_released_function_sets_data_aside(stopped: Cluster) -> None:
+    data = stopped.data_directory(2)
+    assert config_updates.set_data_aside(stopped, 2) is None
+    with closing(open_store(data, {})), pytest.raises(LocalError, match="in use"):
+        config_updates.set_data_aside(stopped, 2)
+    aside = config_updates.set_data_aside(stopped, 2)
+    assert ((aside / "data.mdb").exists(), (data / "data.mdb").exists()) == (True, False)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("command", COMMANDS)
+def test_the_data_of_another_server_is_not_set_aside(stopped: Cluster, command: str) -> None:
+    with closing(open_store(data := stopped.data_directory(2), {})) as store:
+        store.set_note(b"starts", msgpack.packb((3, True, [1])))
+        store.commit()
+    before = files_in(data)
+    with pytest.raises(LocalError, match="data of server 3"):
+        here(*[word.format(stopped.directory) for word in command.split()])
+    assert (cluster.load(stopped.directory).version, files_in(data)) == (1, before)
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_nothing_changes_while_the_linked_disk_is_missing(stopped: Cluster, tmp_path: Path, command: str) -> None:
+    stopped.data_directory(2).symlink_to(tmp_path / "disk")
+    with pytest.raises(LocalError, match="mount its disk"):
+        here(*[word.format(stopped.directory) for word in command.split()])
+    assert (cluster.load(stopped.directory).version, os.listdir(tmp_path)) == (1, ["c"])
