@@ -29,9 +29,9 @@ class LostDataRecord:
         """Return the number of losses that no scrub has handled yet."""
         return sum(map(bool, self._noticed_ns.values()))
 
-    def note(self, what: str, name: bytes = _UNKNOWN) -> None:
+    def note(self, what: str, name: bytes = _UNKNOWN, level: int = logging.ERROR) -> None:
         """Record and log a loss.  ``name`` is the name of the damaged block, if known."""
-        log.error("%s: check the disk; upkeep will scrub, or run: qunfs contents scrub", what)
+        log.log(level, "%s: check the disk; upkeep will scrub, or run: qunfs contents scrub", what)
         if name == _UNKNOWN or name not in self._noticed_ns:
             self._set({name: self._clock()})
 

@@ -198,7 +198,7 @@ class BlockStore:
         self._catch_up()
         self._cut_to_segments()
         if (notice := self._directory / LOSS_NOTICE).exists():
-            self.losses.note(f"the replica has lost its data, so {self._directory} may lack blocks too")
+            self.losses.note(f"the replica is rebuilt, so {self._directory} may lack blocks", level=logging.WARNING)
             notice.unlink()
         return StoreHealth(self._clock(), self.losses.count(), self._pins.dropped)
 
