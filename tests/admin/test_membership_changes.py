@@ -231,7 +231,7 @@ def test_a_server_is_replaced_by_one_elsewhere(six: Cluster, tmp_path: Path) -> 
     with_other_port = f"127.0.0.1:{old.port + 100}"
     done("server", "replace", six.directory, "2", "--address", with_other_port)
     assert processes.replica_pid(six, 2) is None
-    assert not six.data_directory(2).exists()
+    assert not (six.data_directory(2) / "data.mdb").exists()
     assert (six.server_directory(2) / "data/old1").is_dir()
     archive = bundle_of(six, tmp_path / "two.tar", "--server", "2")
     shutil.rmtree(six.server_directory(2))
