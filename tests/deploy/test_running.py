@@ -36,7 +36,10 @@ def test_processes_dump_their_tasks_and_are_found_after_a_move_but_not_from_a_co
     assert run("ls").split() == ["copy", "moved"]
     assert "Traceback" not in run("cat moved/log/*")
     # Between disks, mv copies and then removes, and fails if a process creates a file meanwhile.
-    run("pids=$(cat moved/run/*.pid); kill -STOP $pids; mv moved /mnt/other-disk; kill -CONT $pids")
+    # So stop them all: also the NFS server, and the jobs in upkeep's process group.
+    pids = run(r"cat moved/run/*.pid; ls moved/run | sed -n 's/^mount-\([0-9]*\).json$/\1/p'").split()
+    everyone = " ".join([*pids, "-" + run("cat moved/run/upkeep.pid").strip()])
+    run(f"kill -STOP -- {everyone}; mv moved /mnt/other-disk; kill -CONT -- {everyone}")
     assert "1 replica stopped\n" in run("qunfs down /mnt/other-disk")
 
 
