@@ -108,7 +108,7 @@ def forget_proofs(made: Cluster) -> None:
         for file in files:
             file.unlink()
         for client in made.clients:
-            if client.rights == "rw":
+            if client.rights == "rw" and made.client_directory(client.name).is_dir():
                 trio.run(erase, client.name)
 
 
