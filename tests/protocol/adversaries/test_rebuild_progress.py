@@ -139,11 +139,12 @@ def test_servers_that_were_down_and_reply_first_do_not_keep_others_from_learning
     assert stage.is_whole(8)
 
 
+@pytest.mark.pure
 def test_a_server_that_lacks_one_object_tells_others_of_the_rest() -> None:
     """Server 5 learns nothing at all, since server 4 still lacks one object, and so tells nobody of any other.
 
     Six servers, one may be faulty: a client has left A half done, 4 has lost its disk and learnt everything else, and
-    later 5 loses its own.
+    later 5 loses its own.  It waits for 4, unless it has an earlier release.
     """
     stage = Forgetting([A, B], b=1, t=1)
     for obj in (A, B):
@@ -154,6 +155,9 @@ def test_a_server_that_lacks_one_object_tells_others_of_the_rest() -> None:
     stage.go(5.0)
     assert stage.knows(4, B)
     stage.lose(5)
+    stage.go(2.0)
+    assert stage.replicas[5].lacks_data == "empty"
+    stage.replicas[5]._life._can_be_rebuilt = lambda: True
     stage.go(30.0)
     assert stage.knows(5, B)
 
