@@ -234,7 +234,8 @@ def test_a_block_server_comes_and_goes_with_its_replica():
         where, disk = system.cluster.directory, system.scratch / "disk"
         assert len(processes_of(where)) == 1
         system.cluster.blocks_directory(0).symlink_to(disk)
-        assert "block server 0 does not listen: cannot use" in qunfs("contents", "enable", where).stderr
+        refusal = qunfs("contents", "enable", where).stderr
+        assert f"block server 0 does not listen: {system.cluster.blocks_directory(0)} links to {disk}" in refusal
         disk.mkdir()
         require_running(loaded := cluster.load(where), [0])
         pid = block_pid(loaded, 0)
