@@ -98,6 +98,8 @@ def test_a_full_disk_under_the_records_does_not_end_the_mount(made: Cluster, mon
         waiting=lambda: None,
         statistics=lambda: {"operations": len(tried)},
         findings=list,
+        still_valid=list,
+        incarnations=lambda: [0] * made.n,
         cluster=made,
         unreached=lambda: list(range(made.n)),
     )
