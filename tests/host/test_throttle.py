@@ -3,7 +3,7 @@ import logging
 import math
 import os
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -11,7 +11,6 @@ import pytest
 from qunfs.host.throttle import LINES_MAX, Throttle
 from tests.support.clusters import mounted, running
 from tests.support.disks import disk
-from tests.support.programs import done
 
 pytestmark = pytest.mark.full
 
@@ -93,22 +92,21 @@ def test_it_remembers_a_bounded_number_of_lines(throttled: Throttled) -> None:
 
 
 @pytest.fixture
-def two(tmp_path: Path) -> Iterator[tuple[Path, Path, Path]]:
-    """Two mounts of a cluster, the contents of the second on a small disk; and where their logs are."""
+def two(tmp_path: Path) -> Iterator[tuple[Path, Path, Path, ExitStack]]:
+    """Two mounts of a cluster, the contents of the second on a small disk; where their logs are; the second's exit."""
     c = tmp_path / "c"
     with (
         disk(tmp_path / "small", "size=1m") as small,
         running(c, b=0, clients=2),
         mounted(c, tmp_path / "m1", "-o", STRICT, "--client=client-1", lazily=True) as one,
-        mounted(
-            c, tmp_path / "m2", "-o", STRICT, "--client=client-2", "--contents", small / "contents", lazily=True
-        ) as other,
+        ExitStack() as second,
     ):
-        yield one, other, c / "log"
+        options = ("-o", STRICT, "--client=client-2", "--contents", small / "contents")
+        yield one, second.enter_context(mounted(c, tmp_path / "m2", *options)), c / "log", second
 
 
 def test_a_mount_says_once_that_its_disk_is_full_or_that_contents_are_elsewhere(two) -> None:
-    one, other, logs = two
+    one, other, logs, second = two
     (one / "f").write_bytes(b"of one")
     for _ in range(TIMES):
         with pytest.raises(OSError, match="Object is remote"):
@@ -121,7 +119,7 @@ def test_a_mount_says_once_that_its_disk_is_full_or_that_contents_are_elsewhere(
             with pytest.raises(OSError, match="No space left"):
                 file.write(bytes(65536))
         number = os.fstat(file.fileno()).st_ino
-    done("umount", other)
+    second.close()
     (text,) = [path.read_text() for path in logs.glob("mount-*m2.log")]
     for words in ("use it there", "No space left"):
         lines = [line for line in text.splitlines() if words in line]
