@@ -11,8 +11,8 @@ from qunfs.protocol.model.history import ZERO_HISTORY, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Begin, BeginReply, LivesReply, Recall, RecallReply, Reply, ToServer, Type
 from qunfs.protocol.model.parsing import number_untrusted
-from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, MARK_BITS, life_after
-from qunfs.protocol.replica.startup import HAS_PAST
+from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, MARK_BITS, Life, life_after
+from qunfs.protocol.replica.startup import HAS_PAST, has_objects
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows
 from tests.simulation.liars import Liar
@@ -66,6 +66,9 @@ class LifeLiar(Liar):
         """Stop lying, or begin again."""
         if keeps_truce != self.keeps_truce and not self.is_replaced:
             self.keeps_truce = keeps_truce
+            # A correct server has started.  Without a start or objects, others would take its disk for an empty one.
+            if keeps_truce and not has_objects(self._stores[0]):
+                self._lives[0]._lives.note(self.index, Life(self._lives[0]._lives.numbers()[self.index], 1))
             self.world.trace(f"{self.address} {'keeps a truce' if keeps_truce else 'lies again'}")
             self.tell_clients(LivesReply(self._lives[0]._lives.numbers()).pack())
 
