@@ -341,7 +341,7 @@ class _OldBlockServers(BlockServerGroup):
     They are used however few reply, so that one missing block does not leave the other snapshot blocks unprotected.
     """
 
-    def require_enough(self) -> None:
+    def _require_any(self) -> None:
         pass
 
 

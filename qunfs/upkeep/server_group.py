@@ -136,6 +136,9 @@ class BlockServerGroup:
         """Fill in the blocks that any server has.  A cluster that has lost disks may have few servers left."""
         for there in await self._read_each(list(missing)):
             missing[there.name].sealed = there.sealed
+        self._require_any()
+
+    def _require_any(self) -> None:
         if len(self.left_out) == self.quorums.n:
             raise LocalError(
                 f"no block server of the old cluster answers ({self.reasons()}); "
