@@ -53,6 +53,7 @@ class DentryTracker(KernelNameHooks):
         self._inodes, self._named = files.inodes, files.inodes.named
         self._outdated = -math.inf
         self._expiring = trio.Lock()
+        self._to_expire: list[Dentry] = []
         self._being_renamed: dict[Dentry, trio.Event] = {}
         """Directories that this mount is renaming.  Their old names stay valid until the kernel has the reply."""
         self._lease_needed_until = -math.inf
@@ -195,6 +196,9 @@ class DentryTracker(KernelNameHooks):
         else:
             moved = self.bind(directory, name, dentry.object, -math.inf)
         moved.until = max(moved.until, self._now() + NAME_CACHE_TIMEOUT_S if dentry is None else dentry.until)
+        # The notification for the old name waits for this rename, and then misses the dentry, which keeps its timeout.
+        if dentry in self._to_expire:
+            self._to_expire.append(moved)
 
     def doubt(self, obj: int) -> None:
         """Stop treating an object's names as delegated, and invalidate its attributes in the kernel."""
@@ -241,10 +245,14 @@ class DentryTracker(KernelNameHooks):
             self._outdated = now = self._now()
             young = self._inodes.used_within(self._timeout + NAME_CACHE_TIMEOUT_S) if CAN_EXPIRE else ()
             cached = [each for _, inode in young for each in inode.names if each.until > now and self.has(each)]
-            cached = [each for each in cached if not (lease and each.lease == lease)]
-            for first in range(0, len(cached), _NAMES_AT_ONCE):
-                some = cached[first : first + _NAMES_AT_ONCE]
-                await to_kernel.send(*[expire_name(self._inode(dentry.directory), dentry.name) for dentry in some])
+            self._to_expire = cached = [each for each in cached if not (lease and each.lease == lease)]
+            sent, timed_out = 0, max((each.until for each in cached), default=now)
+            try:
+                while (some := cached[sent : sent + _NAMES_AT_ONCE]) and self._now() < timed_out:
+                    await to_kernel.send(*[expire_name(self._inode(each.directory), each.name) for each in some])
+                    sent += len(some)
+            finally:
+                self._to_expire = []
             for dentry in cached:
                 if dentry.asked < now:
                     dentry.end_by(self._now())

@@ -8,6 +8,7 @@ import errno
 import os
 import stat
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import pytest
@@ -121,6 +122,21 @@ def test_the_holder_opens_by_the_present_names(holder, other, moved):
     other.view(above).mkdir(exist_ok=True)
     (above / "f").write_text("new")
     assert (backup if moved == "file" else backup / "f").read_text() == "old"
+
+
+def test_a_name_that_is_renamed_during_a_recall_leaves_the_kernels_cache(default, other):
+    """A directory's rename takes 55 ms, so one is nearly always in progress when the holder expires its names."""
+    here, made = default.delegated(), []
+    with ThreadPoolExecutor() as threads:
+        recalling = threads.submit(other.view(here).chmod, 0o750)
+        while not recalling.done():
+            (here / "new").mkdir()
+            made.append((here / "new").rename(here / str(len(made))))
+    recalling.result()
+    for path in reversed(made):
+        other.view(path).rename(other.view(path.with_suffix(".old")))
+        with refused(errno.ENOENT):
+            (path / "f").touch()
 
 
 def test_reading_takes_nothing_from_a_default_mount(default, other):
