@@ -12,6 +12,7 @@ import os
 import socket
 from collections import Counter
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, cast
 
@@ -22,6 +23,7 @@ from qunfs.admin.mounts import trace_address
 from qunfs.driver.client import QuClient
 from qunfs.driver.observing import CompletedOperation
 from qunfs.fuse_client.binding.interrupts import requester
+from qunfs.host.proc_files import read_whole, start_read
 from qunfs.net.unix_sockets import is_trusted
 from qunfs.nfs.calls import parse_answer
 from qunfs.protocol.model.operation import Call
@@ -31,6 +33,8 @@ log = logging.getLogger("qunfs.mount")
 _BACKLOG_MAX: Final = 10_000
 """Maximum number of events queued for a slow tracer.  More are counted and dropped, so that the mount never waits."""
 _ANCESTORS_MAX: Final = 64
+_LINEAGE_S: Final = 1.0
+_UNKNOWN: Final = ("-", True)
 _NAMES_IN: Final = {
     **dict.fromkeys(("lookup", "find", "create", "mkdir", "symlink", "mknod", "link", "remove", "rmdir"), 1),
     "rename": 2,
@@ -86,7 +90,8 @@ class _TraceSession:
         if len(self._backlog) >= _BACKLOG_MAX:
             self._left_out["dropped"] += 1
             return
-        program, is_wanted = self._program(max(requester(), 0))
+        finding = start_read(partial(self._program, max(requester(), 0)), _UNKNOWN, _LINEAGE_S)
+        program, is_wanted = finding.result() if finding.done() else _UNKNOWN
         if is_wanted:
             self._backlog.append({"program": program, **_event(operation)})
         else:
@@ -102,17 +107,15 @@ class _TraceSession:
             first = first or name
             if self._ancestor in (0, pid):
                 return first, True
-        return first or "-", first is None
+        return (first, False) if first else _UNKNOWN
 
 
 def _lineage(pid: int) -> Iterator[tuple[int, str]]:
-    """Yield the pid and name of a process and of each ancestor.
-
-    This reads /proc/PID/status, which unlike /proc/PID/stat can be read while the process is in exec.
-    """
-    with contextlib.suppress(OSError, ValueError):
+    """Yield the pid and name of a process and of each ancestor.  This may block."""
+    with contextlib.suppress(ValueError):
         for _ in range(_ANCESTORS_MAX):
-            status = Path(f"/proc/{pid}/status").read_bytes()
+            if not (status := read_whole(f"/proc/{pid}/status")):
+                return
             yield pid, os.fsdecode(status.partition(b"\n")[0].removeprefix(b"Name:\t"))
             pid = int(status.partition(b"\nPPid:")[2].partition(b"\n")[0])
 

@@ -1,8 +1,9 @@
 """Find out which system call caused a FUSE request.  FUSE does not report that, but /proc shows the blocked call.
 
 The kind of call, its *purpose*, is a hint that saves round trips.  If /proc shows nothing, the mount queries the
-replicas.  Only the superuser can read kernel stacks, and the call numbers here are valid only for programs of the
-native architecture.
+replicas.  So it does for any call that is not known for certain.  Only the superuser can read kernel stacks.
+
+Most functions here must be called before the thread gets its reply: :mod:`qunfs.host.proc_files` says why.
 
 FUSE also does not report which WRITE requests belong to one append. /proc counts a thread's write calls as they return.
 For threads that /proc does not show, io_uring and AIO, the mount can only guess from sizes and timing.
@@ -10,14 +11,17 @@ For threads that /proc does not show, io_uring and AIO, the mount can only guess
 
 import mmap
 import os
-from collections import OrderedDict
-from dataclasses import dataclass
+from collections.abc import Callable
+from concurrent.futures import Future
+from dataclasses import dataclass, field
 from enum import Enum, auto
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final
 
 import trio
 
+from qunfs.host.proc_files import read_proc as read_proc
+from qunfs.host.proc_files import read_whole, start_read
 from qunfs.vfs.open_file import NEXT_PART_S, Handle
 
 _PAGES_MAX: Final = 256
@@ -85,14 +89,15 @@ _POLL_DELAYS_S: Final = (0.0, 0.0, *[0.001] * 50, *[0.01] * 500)
 
 _FLAGS_AT: Final = {"x86_64": {b"2": 2, b"257": 3}, "aarch64": {b"56": 3}}.get(os.uname().machine, {})
 """Index of the flags of open and openat among the fields of /proc/PID/syscall, by system call number."""
-_GETXATTR: Final = {"x86_64": (b"191 ", b"192 "), "aarch64": (b"8 ", b"9 ")}.get(os.uname().machine, ())
-_CREAT: Final = b"85 " if os.uname().machine == "x86_64" else b"none"
+_GETXATTR: Final = {"x86_64": (b"191", b"192"), "aarch64": (b"8", b"9")}.get(os.uname().machine, ())
+_CREAT: Final = b"85" if os.uname().machine == "x86_64" else b"none"
 
-_BYTES: Final = 4096
-
-_KEPT_OPEN_MAX: Final = 16
-_kept_open: Final[OrderedDict[str, int]] = OrderedDict()
-"""A cache of descriptors for recently opened files in /proc.  Opening one costs more than reading it."""
+_STACK_AT: Final = 6
+"""Index of the stack pointer, which follows the six arguments."""
+_HIGH: Final = 1 << 32
+"""The lowest address that only 64-bit code can use."""
+_AMBIGUOUS: Final = (b"4", b"21", b"92") if os.uname().machine == "x86_64" else ()
+"""stat, access and chown, which are write, mount and truncate if a 64-bit program enters the kernel by ``int 0x80``."""
 
 
 def call_of(thread: int, proc: str = "/proc") -> bytes:
@@ -101,9 +106,22 @@ def call_of(thread: int, proc: str = "/proc") -> bytes:
     return call if call[:1].isdigit() else b""
 
 
+@lru_cache(maxsize=256)
+def _parse(call: bytes) -> tuple[bytes, list[int]]:
+    """Return a call's number, or ``b""`` unless it is certainly a native one, and its arguments.
+
+    32-bit programs use other numbers.  A worker of io_uring has no user stack, and shows an old call of its creator.
+    """
+    number, *fields = call.split() or [b""]
+    values = [int(each, 16) for each in fields]
+    if len(values) > _STACK_AT and (values[_STACK_AT] < _HIGH or (number in _AMBIGUOUS and values[0] < _HIGH)):
+        return b"", values
+    return number, values
+
+
 def _flags_of_open(call: bytes) -> int | None:
-    fields = call.split(b" ")
-    return int(fields[_FLAGS_AT[fields[0]]], 16) if fields[0] in _FLAGS_AT else None
+    number, arguments = _parse(call)
+    return arguments[_FLAGS_AT[number] - 1] if number in _FLAGS_AT else None
 
 
 def purpose_of(thread: int, proc: str = "/proc") -> SyscallKind:
@@ -136,12 +154,11 @@ async def wait_for_call(thread: int) -> bytes:
 @lru_cache(maxsize=256)  # Each component of a path is looked up with the same call.
 def purpose_in(call: bytes) -> SyscallKind:
     """Classify a system call, given as a line of /proc/PID/syscall."""
-    if call.startswith(_GETXATTR) and call.split(b" ")[4:5] == [b"0x0"]:  # ls -l asks for the size of each ACL.
+    number, arguments = _parse(call)
+    if number in _GETXATTR and arguments[3:4] == [0]:  # ls -l asks for the size of each ACL.
         return SyscallKind.LOOKS
     if (flags := _flags_of_open(call)) is None:
-        return _PURPOSES.get(call.partition(b" ")[0], SyscallKind.UNKNOWN)
-    if flags & os.O_PATH:  # No OPEN follows.
-        return SyscallKind.LOOKS
+        return _PURPOSES.get(number, SyscallKind.UNKNOWN)
     return SyscallKind.CLAIMS if flags & os.O_CREAT and flags & os.O_EXCL else SyscallKind.OPENS
 
 
@@ -160,7 +177,7 @@ def path_address(call: bytes) -> int:
 def has_o_trunc(thread: int, writes: bool) -> bool | None:
     """Return whether a thread's open has O_TRUNC, or None if the open writes and /proc does not show it."""
     call = call_of(thread)
-    if (flags := os.O_TRUNC if call.startswith(_CREAT) else _flags_of_open(call)) is not None:
+    if (flags := os.O_TRUNC if _parse(call)[0] == _CREAT else _flags_of_open(call)) is not None:
         return bool(flags & os.O_TRUNC)
     return None if writes else False
 
@@ -189,25 +206,9 @@ def is_of_new_name(thread: int) -> bool:
 
 def is_of_renamed_name(thread: int) -> bool | None:
     """Return whether a thread's LOOKUP is for the source or target of a rename, or None if /proc does not show that."""
-    if stack := read_proc(f"/proc/{thread}/stack"):
+    if b" fuse_" in (stack := read_proc(f"/proc/{thread}/stack")):  # Some kernels show no symbols.
         return b"rename" in stack and b" link_path_walk" not in stack
     return None if purpose_of(thread) in (SyscallKind.RENAMES, SyscallKind.UNKNOWN) else False
-
-
-def read_proc(path: str) -> bytes:
-    """Return the first 4 KiB of a file in /proc, or ``b""`` if it cannot be read."""
-    if (fd := _kept_open.get(path)) is not None:
-        try:
-            return os.pread(fd, _BYTES, 0)
-        except OSError:  # The thread has exited, and its id may have been reused.
-            os.close(_kept_open.pop(path))
-    try:
-        _kept_open[path] = fd = os.open(path, os.O_RDONLY)
-        if len(_kept_open) > _KEPT_OPEN_MAX:
-            os.close(_kept_open.popitem(last=False)[1])
-        return os.pread(fd, _BYTES, 0)
-    except OSError:
-        return b""
 
 
 def may_be_halved(offset: int, size: int, *, direct: bool) -> bool:
@@ -235,15 +236,18 @@ class AppendPart:
     answered: float = float("inf")
     is_cut_off: bool = False
     """True if the mount has already cut this call short.  With O_DIRECT, the kernel then retries it buffered."""
+    _poll: Future[bytes] | None = field(default=None, init=False, repr=False, compare=False)
 
     @classmethod
     def of(cls, handle: Handle, thread: int, size: int) -> "AppendPart":
-        return cls(handle, thread, size, _writes_of(thread))
+        return cls(handle, thread, size, _writes_of(thread, read_proc))
 
     def has_returned(self) -> bool:
         """Return whether the system call that sent this request is assumed to have returned."""
-        if self.count:
-            return _writes_of(self.thread) != self.count
+        if self.count:  # The thread has its reply, and may be in execve by now.
+            poll = self._poll or start_read(partial(_writes_of, self.thread, read_whole), self.count)
+            self._poll = None if poll.done() else poll
+            return self._poll is None and poll.result() != self.count
         return self.size < FULL_BYTES and trio.current_time() > self.answered + _HIDDEN_WAIT_S
 
     def may_continue(self, last: "AppendPart") -> bool:
@@ -270,8 +274,8 @@ class AppendPart:
         return _appends(self.thread, int(call[1], 16)) if call else None
 
 
-def _writes_of(thread: int) -> bytes:
-    return read_proc(f"/proc/{thread}/task/{thread}/io").partition(b"syscw")[2].partition(b"\n")[0]
+def _writes_of(thread: int, read: Callable[[str], bytes]) -> bytes:
+    return read(f"/proc/{thread}/task/{thread}/io").partition(b"syscw")[2].partition(b"\n")[0]
 
 
 def _appends(thread: int, descriptor: int) -> bool:

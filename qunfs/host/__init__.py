@@ -6,5 +6,5 @@ Start with `processes`, which starts, finds and stops replicas through pid files
 * `mounts` lists and unmounts mounts, and `fuse_checks` checks that FUSE is usable.
 * `reloading` makes replicas reload cluster.toml.  `directory_tracking` ties a process to its cluster directory.
 * `log_file`, `throttle`, `task_dump` and `metrics_channel` provide logs and diagnostics.
-* `thread_status` reads the state of other programs' threads from /proc.
+* `proc_files` reads the /proc files of a mount's callers without deadlocks, and `thread_status` interprets some.
 """

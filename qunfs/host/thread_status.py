@@ -1,6 +1,5 @@
 """Inspect another program's thread through /proc: whether a signal is killing it, and its capabilities."""
 
-import os
 import signal
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -8,6 +7,7 @@ from enum import IntFlag
 from pathlib import Path
 from typing import Final
 
+from qunfs.host.proc_files import may_read_exit_code, read_whole
 from qunfs.nfs.types import fattr3
 
 PROC: Final = Path("/proc")
@@ -45,46 +45,27 @@ def status_of(thread: int, proc: Path) -> dict[bytes, list[bytes]]:
 
     Lines are split only at newlines, because a program name may contain any other byte.
     """
-    try:
-        lines = (proc / str(thread) / "status").read_bytes().split(b"\n")
-    except OSError:
-        return {}
-    return {name: values.split() for name, _, values in (line.partition(b":") for line in lines)}
+    lines = read_whole(proc / str(thread) / "status").split(b"\n")
+    return {name: values.split() for name, _, values in (line.partition(b":") for line in lines if line)}
 
 
 def is_dying(thread: int, proc: Path = PROC) -> bool:
-    """Return whether /proc shows that a signal is killing a thread."""
-    try:
-        stat = (proc / str(thread) / "stat").read_bytes().rpartition(b")")[2].split()
-    except OSError:
-        return False
-    # This thread has exited, so the caller is really another thread that uses a file which this one opened.
-    if stat[0] in _GONE:
-        return False
+    """Return whether /proc shows that a signal is killing a thread.  This may block."""
     status, names = status_of(thread, proc), (b"SigPnd", b"ShdPnd", b"SigBlk", b"SigIgn", b"SigCgt")
+    # If this thread has exited, the caller is really another thread that uses a file which this one opened.
+    if status.get(b"State", [b""])[0] in _GONE:
+        return False
     own, shared, blocked, ignored, caught = (int(status.get(name, [b"0"])[0], 16) for name in names)
     pending, spared = own | shared, blocked | ignored | caught | _HARMLESS
     if pending & _KILL or pending & ~spared:
         return True
-    # By the time the kernel closes a killed program's files, the signal is no longer pending.
-    if not int(stat[_FLAGS_AT]) & _EXITING:
+    # By the time the kernel closes a killed program's files, the signal is no longer pending and its memory is gone.
+    # A thread that has memory may be in execve, where reading its stat would wait.
+    stat = [] if b"VmSize" in status else read_whole(proc / str(thread) / "stat").rpartition(b")")[2].split()
+    if not stat or stat[0] in _GONE or not int(stat[_FLAGS_AT]) & _EXITING:
         return False
-    return bool(int(stat[_EXIT_CODE_AT]) & 0x7F) or not _shows_exit_code(thread, proc)
-
-
-def _shows_exit_code(thread: int, proc: Path) -> bool:
-    """Return whether /proc shows a thread's real exit code.  Without ptrace permission, it reads as 0.
-
-    In that case every exiting thread counts as killed.  This is harmless, because an exiting thread never sees the
-    result of closing its files.
-    """
-    try:
-        os.readlink(proc / str(thread) / "exe")
-    except PermissionError:
-        return False
-    except OSError:  # The thread has already released its executable.
-        return True
-    return True
+    # Without the exit code, every exiting thread counts as killed.  It never sees the result of closing its files.
+    return bool(int(stat[_EXIT_CODE_AT]) & 0x7F) or not may_read_exit_code(proc / str(thread))
 
 
 class Capability(IntFlag):
@@ -119,13 +100,11 @@ class ThreadCapabilities:
 def held_by(thread: int, proc: Path = PROC) -> ThreadCapabilities | None:
     """Return a thread's file-related capabilities, or None if /proc shows none."""
     effective, folder = int(status_of(thread, proc).get(b"CapEff", [b"0"])[0], 16) & _ANY, proc / str(thread)
-    try:
-        return ThreadCapabilities(effective, _ids(folder / "uid_map"), _ids(folder / "gid_map")) if effective else None
-    except OSError:
-        return None
+    users = _ids(folder / "uid_map") if effective else []
+    return ThreadCapabilities(effective, users, _ids(folder / "gid_map")) if users else None
 
 
 def _ids(table: Path) -> list[range]:
     """Parse a uid_map or gid_map, and return the mapped id ranges as this process sees them."""
-    rows = [[int(field) for field in line.split()] for line in table.read_bytes().split(b"\n") if line]
+    rows = [[int(field) for field in line.split()] for line in read_whole(table).split(b"\n") if line]
     return [range(outside, outside + count) for _, outside, count in rows]

@@ -18,6 +18,7 @@ pytestmark = pytest.mark.full
 USER = 1234
 CREATE, EXCLUSIVE = os.O_CREAT | os.O_WRONLY, os.O_CREAT | os.O_EXCL | os.O_RDWR
 OPENAT = {"x86_64": 257, "aarch64": 56}.get(os.uname().machine)
+SP = "0x7ffe3c1d2a40"
 STACK = "[<0>] fuse_lookup+0xb2/0x1e0\n[<0>] {}+0x12d/0x250\n[<0>] path_openat+0xca5/0x13d0\n"
 
 
@@ -120,14 +121,14 @@ def test_who_may_not_create_opens_what_another_mount_has_made(two):
 @pytest.mark.parametrize(
     ("call", "function", "expected"),
     [
-        (f"{OPENAT} 0xffffff9c 0x5589b9e62e10 {CREATE:#x} 0x1b6 0x0 0x0 0x7ffe 0x7f97", "fuse_atomic_open", CREATE),
-        (f"{OPENAT} 0xffffff9c 0x5589b9e62e10 {CREATE:#x} 0x1b6 0x0 0x0 0x7ffe 0x7f97", "__lookup_slow", 0),
-        (f"{OPENAT} 0xffffff9c 0x5589b9e62e10 {os.O_CREAT:#x} 0x1b6 0x0 0x0 0x7ffe 0x7f97", "fuse_atomic_open", 0),
-        (f"{OPENAT} 0xffffff9c 0x5589b9e62e10 {os.O_RDWR:#x} 0x0 0x0 0x0 0x7ffe 0x7f97", "fuse_atomic_open", 0),
-        (f"332 0xffffff9c 0x7ffd77b9b943 {CREATE:#x} 0x0 0x0 0x0 0x7ffe 0x7f97", "fuse_atomic_open", 0),
+        (f"{OPENAT} 0xffffff9c 0x5589b9e62e10 {CREATE:#x} 0x1b6 0x0 0x0 {SP} 0x7f97", "fuse_atomic_open", CREATE),
+        (f"{OPENAT} 0xffffff9c 0x5589b9e62e10 {CREATE:#x} 0x1b6 0x0 0x0 {SP} 0x7f97", "__lookup_slow", 0),
+        (f"{OPENAT} 0xffffff9c 0x5589b9e62e10 {os.O_CREAT:#x} 0x1b6 0x0 0x0 {SP} 0x7f97", "fuse_atomic_open", 0),
+        (f"{OPENAT} 0xffffff9c 0x5589b9e62e10 {os.O_RDWR:#x} 0x0 0x0 0x0 {SP} 0x7f97", "fuse_atomic_open", 0),
+        (f"332 0xffffff9c 0x7ffd77b9b943 {CREATE:#x} 0x0 0x0 0x0 {SP} 0x7f97", "fuse_atomic_open", 0),
         ("running", "fuse_atomic_open", 0),
         ("", "fuse_atomic_open", 0),
-        (f"{OPENAT} 0xffffff9c 0x5589b9e62e10 {CREATE:#x} 0x1b6 0x0 0x0 0x7ffe 0x7f97", None, 0),
+        (f"{OPENAT} 0xffffff9c 0x5589b9e62e10 {CREATE:#x} 0x1b6 0x0 0x0 {SP} 0x7f97", None, 0),
     ],
 )
 @pytest.mark.skipif(OPENAT is None, reason="the number of openat is not known here")

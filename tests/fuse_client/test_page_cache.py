@@ -16,8 +16,10 @@ from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
 from qunfs.fuse_client.caller_syscalls import FULL_BYTES
 from qunfs.fuse_client.page_cache import PageCacheIO
 from qunfs.fuse_client.page_cache import reader_of as thread_of
+from qunfs.host import proc_files
 from qunfs.vfs import commits, replicated_backend
 from tests.support.file_layers import ALICE, blocks, mount
+from tests.support.programs import PATIENCE_S
 
 pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 
@@ -192,7 +194,8 @@ async def test_a_stream_of_full_requests_is_committed_between_two_calls(mount, n
 def thread(monkeypatch):
     """A thread that waits in writev(2) of descriptor 3, by the numbers of 32-bit x86."""
     seen = SimpleNamespace(count=b"1", call=b"146 0x3")
-    monkeypatch.setattr(caller_syscalls, "_writes_of", lambda _: seen.count)
+    monkeypatch.setattr(caller_syscalls, "_writes_of", lambda *_: seen.count)
+    monkeypatch.setattr(proc_files, "_BLOCKING_S", PATIENCE_S)  # The test's clock does not wait for threads.
     monkeypatch.setattr(caller_syscalls, "call_of", lambda _: seen.call)
     monkeypatch.setattr(caller_syscalls, "_appends", lambda _, descriptor: descriptor == 3)
     return seen

@@ -39,7 +39,7 @@ def test_a_bad_address_gives_no_path(address):
 def test_a_read_that_blocks_leaves_the_mount_running(monkeypatch):
     """The memory may be a page of a file that the mount itself has to supply."""
     supplied = threading.Event()
-    monkeypatch.setattr(caller_memory, "_read_string", lambda *_: supplied.wait(PATIENCE_S) and b"path")
+    monkeypatch.setattr(caller_memory, "read_string", lambda *_: supplied.wait(PATIENCE_S) and b"path")
     monkeypatch.setattr(caller_memory, "_TIMEOUT_S", PATIENCE_S)
 
     async def supply():

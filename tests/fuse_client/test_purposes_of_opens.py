@@ -25,3 +25,25 @@ pytestmark = pytest.mark.skipif(os.uname().machine != "x86_64", reason="the numb
 def test_the_flags_are_read_from_their_place(monkeypatch, call, purpose, truncates):
     monkeypatch.setattr(caller_syscalls, "read_proc", lambda _: call)
     assert (purpose_of(1), has_o_trunc(1, True)) == (purpose, truncates)
+
+
+@pytest.mark.parametrize(
+    ("number", "first", "stack", "purpose"),
+    [
+        (262, 0xFFFFFF9C, 0x7FFE3C1D2A40, SyscallKind.LOOKS),
+        (92, 0x5589B9E62E10, 0x7FFE3C1D2A40, SyscallKind.LOOKS),
+        (87, 0x402004, 0x7FFE3C1D2A40, SyscallKind.REMOVES),
+        pytest.param(262, 0xFFFFFF9C, 0, SyscallKind.UNKNOWN, id="io_uring after stat"),
+        pytest.param(257, 0xFFFFFF9C, 0, SyscallKind.UNKNOWN, id="io_uring after openat"),
+        pytest.param(92, 0x804A000, 0xFFD2C3B0, SyscallKind.UNKNOWN, id="32-bit truncate"),
+        pytest.param(92, 0x402004, 0x7FFE3C1D2A40, SyscallKind.UNKNOWN, id="truncate by int 0x80"),
+        pytest.param(4, 3, 0x7FFE3C1D2A40, SyscallKind.UNKNOWN, id="write by int 0x80"),
+        pytest.param(85, 0x804A000, 0xFFD2C3B0, SyscallKind.UNKNOWN, id="32-bit readlink"),
+        pytest.param(1 << 30 | 257, 0xFFFFFF9C, 0xFFD2C3B0, SyscallKind.UNKNOWN, id="x32"),
+        pytest.param(437, 0xFFFFFF9C, 0x7FFE3C1D2A40, SyscallKind.UNKNOWN, id="openat2"),
+    ],
+)
+def test_only_the_number_of_a_native_call_is_believed(monkeypatch, number, first, stack, purpose):
+    call = b"%d %#x 0x0 %#x 0x0 0x0 0x0 %#x 0x401000\n" % (number, first, os.O_TRUNC, stack)
+    monkeypatch.setattr(caller_syscalls, "read_proc", lambda _: call)
+    assert (purpose_of(1), has_o_trunc(1, True)) == (purpose, None)

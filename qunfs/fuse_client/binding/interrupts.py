@@ -11,7 +11,6 @@ the mount polls /proc without waiting for an interrupt.
 import errno
 import logging
 import math
-import os
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -21,7 +20,8 @@ from typing import Final
 import trio
 
 from qunfs.base.bounded_dict import remember
-from qunfs.host.thread_status import PROC, is_dying
+from qunfs.host.proc_files import is_shown, read_within
+from qunfs.host.thread_status import is_dying
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.vfs import cheap_lock
 
@@ -107,6 +107,7 @@ async def watch(give_up: Callable[[trio.lowlevel.Task], bool], patience: float =
     now = trio.current_time()
     while True:
         await trio.sleep(min(LOOK_S, patience / 4))
+        dying = await _dying_threads([request for request in _requests.values() if request in seen])
         last, now = now, trio.current_time()
         for task, request in _requests.items():
             if request not in seen:
@@ -115,11 +116,17 @@ async def watch(give_up: Callable[[trio.lowlevel.Task], bool], patience: float =
             thread, signalled = request.thread, _signalled.get(request.thread, -math.inf)
             if now - latest >= patience:
                 request.overdue = "-o soft"
-            elif earliest <= signalled <= now - SIGNALLED_S and not os.access(f"{PROC}/{thread}/status", os.R_OK):
+            elif earliest <= signalled <= now - SIGNALLED_S and not is_shown(thread):
                 request.overdue = "the caller has a signal pending, and /proc does not show whether it is fatal"
-            may_be_dying = thread > NO_THREAD and (thread in _signalled or not request.kernel_tells)
-            if request.overdue or (may_be_dying and is_dying(thread)):
+            if request.overdue or thread in dying:
                 was_waiting = give_up(task) or cheap_lock.give_up(task)
                 if was_waiting and not request.overdue:
                     log.info("aborted a request of thread %d, which is being killed by a signal", thread)
         seen = {request: seen.get(request, (last, now)) for request in _requests.values()}
+
+
+async def _dying_threads(requests: list[interruptible]) -> set[int]:
+    threads = {each.thread for each in requests if each.thread in _signalled or not each.kernel_tells}
+    if not (threads := {thread for thread in threads if thread > NO_THREAD}):
+        return threads
+    return await read_within(LOOK_S, lambda: set(filter(is_dying, threads)), set())

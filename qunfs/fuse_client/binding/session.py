@@ -1,6 +1,7 @@
 """Start and end pyfuse3's session, with ``hooks.c`` between libfuse and pyfuse3."""
 
 import ctypes
+import logging
 import os
 import tempfile
 from collections.abc import Iterator
@@ -10,10 +11,13 @@ from typing import IO, Final
 
 import pyfuse3
 
-from qunfs.fuse_client.binding import hooks_library, interrupts
+from qunfs.fuse_client.binding import KERNEL_RELEASE, hooks_library, interrupts
 from qunfs.fuse_client.binding.handlers import Handlers, current
 from qunfs.host.fuse_checks import DEVICE, require_fusermount
+from qunfs.host.proc_files import OLDEST_KERNEL
 from qunfs.protocol.model.errors import LocalError
+
+log = logging.getLogger(__name__)
 
 HIDE_CALLERS: Final = "QUNFS_HIDE_CALLERS"
 """The environment variable that makes a mount treat all programs as if they were outside its pid namespace."""
@@ -77,7 +81,9 @@ def install_hooks(top: int, *, locks: bool) -> None:
     except OSError as error:
         raise LocalError(f"mounting needs {hooks_library.SOURCE} compiled and loaded ({error}); {_REMEDY}") from error
     current.top, current.locks, current.armed = top, locks, True
-    current.hides_callers = bool(os.environ.get(HIDE_CALLERS)) or _is_proc_foreign()
+    if is_old := KERNEL_RELEASE < OLDEST_KERNEL:
+        log.warning("this kernel is older than Linux %d.%d, so all programs are hidden and slower", *OLDEST_KERNEL)
+    current.hides_callers = bool(os.environ.get(HIDE_CALLERS)) or _is_proc_foreign() or is_old
     library.qunfs_hook(os.fsencode(pyfuse3.__file__), ctypes.byref(current), _on_interrupt)
 
 
