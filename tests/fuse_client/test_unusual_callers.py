@@ -1,0 +1,82 @@
+"""Callers that the mount cannot identify for certain go by the present names too."""
+
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.fuse_client.test_present_names import mounts, releases, save_as_editors_do, two
+from tests.support.fuse_mounts import REPOSITORY, FuseMount, needs_calls
+from tests.support.programs import needs_fuse
+from tests.support.unusual_callers import CALLERS, build
+
+__all__ = ["mounts", "releases", "two"]
+
+pytestmark = pytest.mark.full
+
+MOUNT_ON_ANOTHER_KERNEL = """
+import os, sys
+real, release = os.uname(), sys.argv.pop(1)
+os.uname = lambda: os.uname_result((*real[:2], release, *real[3:]))
+from tests.support.fuse_process import main
+sys.addaudithook(lambda event, details: event == "open" and print("opened", details[0], file=sys.stderr))
+sys.exit(main())
+"""
+
+
+@pytest.fixture(scope="module")
+def built(tmp_path_factory):
+    return (programs := tmp_path_factory.mktemp("programs")), build(programs)
+
+
+@pytest.fixture
+def caller(request, built):
+    programs, lacking = built
+    if request.param in lacking:
+        pytest.skip(lacking[request.param])
+    return CALLERS[request.param](programs)
+
+
+@pytest.mark.parametrize("caller", CALLERS, indirect=True)
+def test_an_open_finds_the_file_that_an_editor_has_saved(two, caller):
+    here, there = two
+    (here / "f").write_text("one")
+    new = save_as_editors_do(there)
+    with open(caller.open(here / "f", os.O_RDONLY)) as file:
+        assert os.fstat(file.fileno()).st_ino == new
+
+
+@pytest.mark.parametrize("caller", ["i386", "int80"], indirect=True)
+def test_truncating_by_name_spares_the_backup(two, caller):
+    here, there = two
+    (here / "f").write_text("one")
+    save_as_editors_do(there)
+    caller.truncate(here / "f", 1)
+    assert [(here / name).read_text() for name in ("f", "f~")] == ["\0", "one"]
+
+
+@pytest.mark.parametrize("caller", CALLERS, indirect=True)
+def test_a_file_is_made_in_the_new_directory(releases, caller):
+    sub, there = releases
+    os.close(caller.open(sub / "made", os.O_WRONLY | os.O_CREAT | os.O_EXCL))
+    assert [(there / name / "sub/made").exists() for name in ("cur", "old")] == [True, False]
+
+
+@needs_fuse
+@pytest.mark.parametrize(("release", "inspects"), [("5.10.0", False), pytest.param("5.11.0", True, marks=needs_calls)])
+def test_callers_are_inspected_only_from_the_oldest_supported_kernel_on(mounter, tmp_path, release, inspects):
+    path, contents, log = (tmp_path / name for name in ("m", "contents", "log"))
+    path.mkdir()
+    with log.open("w") as stderr:
+        command = [sys.executable, "-c", MOUNT_ON_ANOTHER_KERNEL, release, path, contents]
+        process = subprocess.Popen(command, cwd=REPOSITORY, stdout=subprocess.PIPE, stderr=stderr)
+    mounter.mounts.append(mount := FuseMount(path, contents, log, process))
+    assert process.stdout.readline() == b"ready\n", mount.text()
+    (path / "d").mkdir()
+    (path / "d/new").write_text("one")
+    assert (path / "d/new").rename(path / "d/f").read_text() == "one"
+    assert mount.unmount() == 0
+    inspected = set(re.findall(r"^opened /proc/(\d+)/", mount.text(), re.MULTILINE)) - {"0", str(process.pid)}
+    assert inspected == ({str(os.getpid())} if inspects else set())
