@@ -18,6 +18,8 @@ class Call:
     ended: float = math.inf
     error: str | None = "killed"
     """None if it was acknowledged.  Otherwise it is in doubt, unless it was ``refused``."""
+    caller: str = ""
+    """The unusual caller that has made its opens, and what else it can.  The model takes no notice of this."""
     refused: bool = False
     """A write has failed for lack of space, and so must have had no effect."""
     records: list[str] = field(default_factory=list)
@@ -44,7 +46,8 @@ class Call:
         return self.ended if self.error is None else math.inf
 
     def __str__(self) -> str:
-        return f"{self.kind} {self.name} on mount {self.mount} ({self.error or 'acknowledged'})"
+        by = f" by {self.caller}" if self.caller else ""
+        return f"{self.kind} {self.name}{by} on mount {self.mount} ({self.error or 'acknowledged'})"
 
 
 def calls_in(file: Path) -> list[Call]:

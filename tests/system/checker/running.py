@@ -9,7 +9,7 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -18,6 +18,7 @@ from qunfs.cluster.config_updates import set_quota
 from qunfs.host import mounts, processes
 from tests.support.programs import PATIENCE_S, stopped
 from tests.support.replicated_cluster import ReplicatedCluster, kill, running, start
+from tests.support.unusual_callers import CALLERS, build
 from tests.system.checker.history import Call, calls_in
 from tests.system.checker.model import judge, judge_progress, require
 from tests.system.checker.worker import CHOICES, DEAD
@@ -48,6 +49,8 @@ class Plan:
     options: str = ""
     writers: int = MOUNTS
     """The programs on the other mounts only read, so that a single writer keeps its lease."""
+    callers: Sequence[str] = tuple(CALLERS)
+    """These make half of the calls.  A run leaves out those that do not work on its machine."""
 
     def __str__(self) -> str:
         faults = f" --faults {' '.join(self.faults)}" if tuple(self.faults) != tuple(FAULTS) else ""
@@ -130,7 +133,8 @@ class Round:
         (history := self._histories / f"{task[0]}{next(self._names)}").touch()
         words = (task, self._top(mount) / str(self._number), mount, f"{self._plan.seed}.{self._number}", history)
         may_lose = mount == self._victim and self.fault in LOSING and "writeback" in self._plan.options_of(mount)
-        return self._spawn("tests.system.checker.worker", (*words, "syncs" if may_lose else ""), mount, history)
+        options = ",".join([*self._plan.callers, "syncs" if may_lose else ""])
+        return self._spawn("tests.system.checker.worker", (*words, options), mount, history)
 
     def _spawn(self, module: str, words: Sequence[object], mount: int, history: Path) -> Program:
         command = [sys.executable, "-m", module, *map(str, words)]
@@ -245,6 +249,10 @@ def run(
     ``directory`` gets the logs.  ``scripted`` has the class of each kind of round that is not in FAULTS.
     """
     classes = {**dict.fromkeys(FAULTS, Round), **(scripted or {})}
+    lacking = build(directory)
+    for name, reason in lacking.items():
+        say(f"no calls by {name}, which {reason}")
+    plan = replace(plan, callers=[name for name in plan.callers if name not in lacking])
     with contextlib.ExitStack() as stack, running(1) as machines:
         try:
             for mount in range(MOUNTS):
@@ -264,6 +272,7 @@ def run(
         finally:
             shutil.copytree(processes.log_directory(machines.cluster), directory / "logs")
     endings = Counter(f"{call.kind} {call.error or 'OK'}" for each in rounds for call in each.calls())
+    endings.update(f"OK by {call.caller}" for each in rounds for call in each.calls() if call.caller and not call.error)
     endings[FLUSHES] = int(flushes)
     for each in rounds:
         endings.update(each.counters)

@@ -4,6 +4,7 @@ import pytest
 
 from tests.simulation.oracles import Violation
 from tests.support.programs import needs_fuse
+from tests.support.unusual_callers import CALLERS, build
 from tests.system.checker.running import Plan, run
 from tests.system.checker.scripted import SCRIPTED
 from tests.system.checker.worker import CHOICES
@@ -16,6 +17,10 @@ def test_programs_get_the_right_result_or_an_error(tmp_path):
     print(plan, f"\nhistories and logs: {tmp_path}")
     seen = run(plan, tmp_path, print)
     assert all(seen[f"{kind} OK"] >= 50 for kind, _ in CHOICES), seen
+    lacking = build(tmp_path)
+    assert all(seen[f"OK by {name}"] >= 50 for name in CALLERS if name not in lacking), seen
+    if lacking:
+        pytest.skip(f"passed, but without some callers: {lacking}")
 
 
 def test_readers_see_what_the_only_writer_has_queued(tmp_path):

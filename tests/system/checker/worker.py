@@ -1,7 +1,8 @@
-"""A program on one mount: ``python -m tests.system.checker.worker TASK FOLDER MOUNT SEED HISTORY [syncs]``.
+"""A program on one mount: ``python -m tests.system.checker.worker TASK FOLDER MOUNT SEED HISTORY [OPTIONS]``.
 
 It works until its input ends, or its mount does.  It imports nothing of qunfs.  It *syncs* on a mount that
 writes back and is about to be killed, cut off or refused its blocks: only fsync makes a change count then.
+OPTIONS, separated by commas, are ``syncs`` and the unusual callers to use, which are built in HISTORY's grandparent.
 """
 
 import contextlib
@@ -19,6 +20,7 @@ from itertools import count
 from pathlib import Path
 from random import Random
 
+from tests.support.unusual_callers import CALLERS, Native
 from tests.system.checker.records import parse, record
 
 LOGS = ("log", "rotated")
@@ -48,9 +50,13 @@ LEDGER_BYTES = (300, 20_000, 20_000, 600_000)
 HEAD_BYTES, PAGE_BYTES = 32, 4096
 ORIGIN = "origin"
 FILE, DIRECTORY = "file", "directory"
+QUIET = "far/quiet"
+"""The directory of the shape.  In or just below a busy one, a stale name would be refreshed before its use."""
 AT_FDCWD, RENAME_EXCHANGE = -100, 2
 BELIEF_S = 0.055
 """For so long after a late change has arrived, other mounts may go by a directory's old name or a name's old type."""
+FOLLOW_S = 0.7
+NATIVE = Native()
 DEAD = ("ENOTCONN", "ECONNABORTED")
 
 
@@ -69,14 +75,14 @@ def read_all(fd):
     return data
 
 
-def contents(name):
-    with opened(name, os.O_RDONLY) as fd:
+def contents(name, caller):
+    with opened(name, os.O_RDONLY, caller) as fd:
         return read_all(fd)
 
 
 @contextlib.contextmanager
-def opened(name, flags):
-    fd = os.open(name, flags, 0o644)
+def opened(name, flags, caller=NATIVE):
+    fd = caller.open(name, flags)
     try:
         yield fd
     finally:
@@ -99,16 +105,21 @@ def lock_description(fd, how, length, start):
 
 
 class Worker:
-    def __init__(self, mount, seed, history, syncs):
+    def __init__(self, mount, seed, history, syncs, callers=()):
+        self._callers = [*callers, *[""] * len(callers)] or [""]
         self._mount, self._seed, self._history, self._syncs = mount, seed, history, syncs
         self._out = os.open(history, os.O_WRONLY | os.O_APPEND)
         self._numbers, self._kept, self._jobs = count(), {}, []
+        self._swapped = history.with_name("last-swap")
+        self._swapped.touch()
 
     def call(self, kind, target, *arguments):
         """Its error, if any.  Each call has dice of its own, so an error changes no later call."""
         self._name = f"{self._history.name}.{next(self._numbers)}"
         self._dice, error = Random(f"{self._seed} {self._name}"), None
-        self._tell(mount=self._mount, kind=kind, target=target, began=time.monotonic())
+        caller = Random(f"caller {self._seed} {self._name}").choice(self._callers)
+        self._caller = CALLERS.get(caller, Native)(self._history.parents[1])
+        self._tell(mount=self._mount, kind=kind, target=target, caller=caller, began=time.monotonic())
         try:
             getattr(self, kind)(target, *arguments)
         except OSError as failure:
@@ -125,17 +136,17 @@ class Worker:
     @contextlib.contextmanager
     def _descriptor(self, name, flags, keeps):
         if not keeps:
-            with opened(name, flags) as fd:
+            with opened(name, flags, self._caller) as fd:
                 yield fd
             return
         if name not in self._kept:
-            self._kept[name] = os.open(name, flags)
+            self._kept[name] = self._caller.open(name, flags)
         yield self._kept[name]
 
     def _write(self, fd, data):
         try:
             while data:
-                data = data[os.write(fd, data) :]
+                data = data[self._caller.write(fd, data) :]
         except OSError as error:
             self._tell(refused=error.errno == errno.EDQUOT)
             raise
@@ -158,14 +169,14 @@ class Worker:
 
     def empty(self, log):
         if self._dice.random() < 0.5:
-            os.truncate(log, 0)
+            self._caller.truncate(log, 0)
         else:
-            os.close(os.open(log, os.O_WRONLY | os.O_TRUNC))
+            os.close(self._caller.open(log, os.O_WRONLY | os.O_TRUNC))
         if self._syncs:
             sync_names()
 
     def read(self, name):
-        records, rest = parse(contents(name))
+        records, rest = parse(contents(name, self._caller))
         self._tell(records=records, rest=rest)
 
     # --- renames ------------------------------------------------------------------------------------------------------
@@ -179,24 +190,24 @@ class Worker:
 
     def _replace(self, name, data):
         """As a shell does it, which never hears what close says."""
-        fd = os.open(temporary := f"new-{self._name}", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644)
+        fd = self._caller.open(temporary := f"new-{self._name}", os.O_WRONLY | os.O_CREAT | os.O_EXCL)
         try:
             self._write(fd, data)
         finally:
             with contextlib.suppress(OSError):
                 os.close(fd)
-        os.rename(temporary, name)
+        self._caller.rename(temporary, name)
 
     def claim(self, jobs):
         """Post a job.  Then race for the first one of the last listing and of a new one, as all programs do."""
-        os.close(os.open(f"{jobs}/{self._name}", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644))
+        os.close(self._caller.open(f"{jobs}/{self._name}", os.O_WRONLY | os.O_CREAT | os.O_EXCL))
         earlier, self._jobs = self._jobs[:1], sorted(os.listdir(jobs))
         tried, won = list(dict.fromkeys(earlier + self._jobs[:1])), []
         self._tell(tried=tried)
         self._linger()
         for job in tried:
             with contextlib.suppress(FileNotFoundError):
-                os.rename(f"{jobs}/{job}", f"taken/{job}")
+                self._caller.rename(f"{jobs}/{job}", f"taken/{job}")
                 won.append(job)
         self._jobs = [job for job in self._jobs if job not in tried]
         if self._syncs:
@@ -208,22 +219,34 @@ class Worker:
 
     def swap(self, name):
         """Exchange what has the name for a new file, or for a new directory with a file in it."""
-        kind, spare = self._dice.choice([FILE, DIRECTORY]), f"spare-{self._name}"
+        kind, spare = self._dice.choice([FILE, DIRECTORY]), f"{QUIET}/spare-{self._name}"
         self._tell(found=kind)
         if kind == DIRECTORY:
             os.mkdir(spare)
         with opened(spare if kind == FILE else f"{spare}/inner", os.O_WRONLY | os.O_CREAT | os.O_EXCL) as fd:
             self._write(fd, record(self._name, 30))
-        exchange(spare, name)
+        exchange(spare, f"{QUIET}/{name}")
         if self._syncs:
             sync_names()
             time.sleep(BELIEF_S)
+        self._swapped.write_text(self._name)
+
+    def _follow_a_swap(self, path):
+        """Keep a name cached until another program has swapped it, or for a while.  The call begins only then."""
+        last, end = self._swapped.read_text(), time.monotonic() + FOLLOW_S
+        while self._swapped.read_text() == last and time.monotonic() < end:
+            os.stat(path)
+            time.sleep(0.02)
+        time.sleep(0.01)  # so that the swap has ended in its history too
+        self._tell(began=time.monotonic())
 
     def probe(self, name):
         """Read the name as a file or as a directory.  If it is the other, the kernel alone says so."""
-        kind = self._dice.choice([FILE, DIRECTORY])
+        kind, name = self._dice.choice([FILE, DIRECTORY]), f"{QUIET}/{name}"
+        if type(self._caller) is not Native:
+            self._follow_a_swap(name)
         try:
-            with opened(name if kind == FILE else f"{name}/inner", os.O_RDWR) as fd:
+            with opened(name if kind == FILE else f"{name}/inner", os.O_RDWR, self._caller) as fd:
                 records, rest = parse(read_all(fd))
             self._tell(found=kind, records=records, rest=rest or ("" if records else "nothing"))
         except (IsADirectoryError, NotADirectoryError) as error:
@@ -240,7 +263,10 @@ class Worker:
         span = (HEAD_BYTES, start) if slot else ()
         with self._descriptor("guard" if counter == "guarded" else name, os.O_RDWR, keeps) as fd:
             take(fd, how, *span)
-            data = os.pread(fd, *span) if slot else contents(name) if counter == "guarded" else read_all(fd)
+            if counter == "guarded":
+                data = contents(name, self._caller)
+            else:
+                data = os.pread(fd, *span) if slot else read_all(fd)
             self._tell(found=state(data))
             yield fd, start, data
             if keeps or self._dice.random() < 0.5:
@@ -286,9 +312,9 @@ def furnish(folder):
     os.chdir(folder)
     first = head(0, ORIGIN)
     files = {"ledger": first, "guarded": first, "slots": first * len(SLOTS), "conf": record(ORIGIN, 1)}
-    files["shape"] = record(ORIGIN, 1)
-    for name in ("jobs", "taken"):
-        os.mkdir(name)
+    files[f"{QUIET}/shape"] = record(ORIGIN, 1)
+    for name in ("jobs", "taken", QUIET):
+        os.makedirs(name)
     for name in (*LOGS, "guard", *files):
         Path(name).write_bytes(files.get(name, b""))
 
@@ -297,7 +323,9 @@ def main(task, folder, mount, seed, history, options=""):
     if task == "furnish":
         return furnish(Path(folder))
     os.chdir(folder)
-    worker, dice = Worker(int(mount), seed, Path(history), "syncs" in options), Random(seed + Path(history).name)
+    callers = [name for name in options.split(",") if name in CALLERS]
+    worker = Worker(int(mount), seed, Path(history), "syncs" in options, callers)
+    dice = Random(seed + Path(history).name)
     if task == "audit":
         for choice in AUDIT:
             worker.call(*choice)
