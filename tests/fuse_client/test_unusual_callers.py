@@ -4,15 +4,13 @@ import os
 import re
 import subprocess
 import sys
+from contextlib import closing
 
 import pytest
 
-from tests.fuse_client.test_present_names import mounts, releases, save_as_editors_do, two
-from tests.support.fuse_mounts import REPOSITORY, FuseMount, needs_calls
+from tests.support.fuse_mounts import REPOSITORY, FuseMount, Mounter, needs_calls
 from tests.support.programs import needs_fuse
 from tests.support.unusual_callers import CALLERS, build
-
-__all__ = ["mounts", "releases", "two"]
 
 pytestmark = pytest.mark.full
 
@@ -29,6 +27,25 @@ sys.exit(main())
 @pytest.fixture(scope="module")
 def built(tmp_path_factory):
     return (programs := tmp_path_factory.mktemp("programs")), build(programs)
+
+
+@pytest.fixture(scope="module")
+def other_mount(shared_mount):
+    mount, served = shared_mount
+    with closing(Mounter(mount.path.parent)) as start:
+        yield start(served, "other").path
+
+
+@pytest.fixture
+def two(m, other_mount):
+    """An empty directory at the mount under test, and at another."""
+    return m, other_mount / m.name
+
+
+def save_as_editors_do(directory):
+    (directory / "f").rename(directory / "f~")
+    (directory / "f").touch()
+    return (directory / "f").stat().st_ino
 
 
 @pytest.fixture
@@ -58,10 +75,14 @@ def test_truncating_by_name_spares_the_backup(two, caller):
 
 
 @pytest.mark.parametrize("caller", CALLERS, indirect=True)
-def test_a_file_is_made_in_the_new_directory(releases, caller):
-    sub, there = releases
-    os.close(caller.open(sub / "made", os.O_WRONLY | os.O_CREAT | os.O_EXCL))
-    assert [(there / name / "sub/made").exists() for name in ("cur", "old")] == [True, False]
+def test_a_file_is_made_in_the_new_directory(two, caller):
+    here, there = two
+    for name in ("cur", "new"):
+        (here / name).mkdir()
+    (there / "cur").rename(there / "old")
+    (there / "new").rename(there / "cur")
+    os.close(caller.open(here / "cur/made", os.O_WRONLY | os.O_CREAT | os.O_EXCL))
+    assert [(there / name / "made").exists() for name in ("cur", "old")] == [True, False]
 
 
 @needs_fuse
