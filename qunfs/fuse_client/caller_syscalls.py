@@ -57,8 +57,9 @@ class SyscallKind(Enum):
 
 
 _CALLS: Final = {
-    # stat, lstat, fstatat, statx; access, faccessat(2); chmod, chown and utimes
-    ("x86_64", SyscallKind.LOOKS): (4, 6, 262, 332, 21, 269, 439, 90, 268, 92, 94, 260, 280),
+    # stat, lstat, fstatat, statx; access, faccessat(2); chmod, lchown, fchownat and utimes.  Not chown: 92 is truncate
+    # to a 64-bit program that enters the kernel by int 0x80, and /proc does not show the difference.
+    ("x86_64", SyscallKind.LOOKS): (4, 6, 262, 332, 21, 269, 439, 90, 268, 94, 260, 280),
     ("aarch64", SyscallKind.LOOKS): (79, 291, 48, 439, 53, 54, 88),
     # unlink(at), rmdir
     ("x86_64", SyscallKind.REMOVES): (87, 263, 84),
@@ -96,8 +97,6 @@ _STACK_AT: Final = 6
 """Index of the stack pointer, which follows the six arguments."""
 _HIGH: Final = 1 << 32
 """The lowest address that only 64-bit code can use."""
-_AMBIGUOUS: Final = (b"4", b"21", b"92") if os.uname().machine == "x86_64" else ()
-"""stat, access and chown, which are write, mount and truncate if a 64-bit program enters the kernel by ``int 0x80``."""
 
 
 def call_of(thread: int, proc: str = "/proc") -> bytes:
@@ -114,7 +113,7 @@ def _parse(call: bytes) -> tuple[bytes, list[int]]:
     """
     number, *fields = call.split() or [b""]
     values = [int(each, 16) for each in fields]
-    if len(values) > _STACK_AT and (values[_STACK_AT] < _HIGH or (number in _AMBIGUOUS and values[0] < _HIGH)):
+    if len(values) > _STACK_AT and values[_STACK_AT] < _HIGH:
         return b"", values
     return number, values
 

@@ -9,6 +9,7 @@ by the result of the last write.
 import errno
 import os
 from contextlib import suppress
+from typing import Final
 
 import pyfuse3
 
@@ -18,6 +19,8 @@ from qunfs.fuse_client.page_cache import KernelCaches, PageCacheIO
 from qunfs.vfs.errors import FAILURES
 from qunfs.vfs.files import FileTable
 from qunfs.vfs.open_file import Handle, OpenFile
+
+_MAY_TRUNCATE: Final = (SyscallKind.USES, SyscallKind.OPENS, SyscallKind.CLAIMS)
 
 
 class FailedWrites:
@@ -81,7 +84,7 @@ class FailedWrites:
             if keeps_size:  # The mount made these writes internally, so the kernel's size has not grown.
                 had.least, had.own = min(had.least, least), min(had.own, own)
 
-    async def refuse_rollback(self, handle: Handle, size: int, thread: int) -> bool:
+    async def refuse_rollback(self, handle: Handle, size: int, thread: int, *, has_o_direct: bool = False) -> bool:
         """Raise EIO if a truncation may be the kernel's rollback of a failed write.  The kernel ignores that error.
 
         Return True if the caller's intent is unknown but the file already has this size, so there is nothing to do.
@@ -91,13 +94,14 @@ class FailedWrites:
         self._failed.discard(handle)
         if not self._may_be_kernels_size(file, size):
             return False
-        purpose = await wait_for_purpose(thread)
-        if purpose is SyscallKind.UNKNOWN and has_failed:
+        if has_o_direct and file.replicated is not None:  # A write from a bad address fails without any request.
+            has_failed |= size >= self._kernel.size_of(file.object).least
+        if (purpose := await wait_for_purpose(thread)) is not SyscallKind.WRITES:
+            if purpose in _MAY_TRUNCATE or not has_failed:
+                return False
             await self._pages.fetch(handle)
             if file.size == size:
                 return True
-        elif purpose is not SyscallKind.WRITES:
-            return False
         raise pyfuse3.FUSEError(errno.EIO)
 
     def _may_be_kernels_size(self, file: OpenFile, size: int) -> bool:

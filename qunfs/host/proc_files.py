@@ -19,7 +19,7 @@ and for the write-back of pages.  It takes the lock after all other threads of t
 thread waits for the reply to any other request, its process neither holds the lock nor exits.  Hence the rule:
 
 * The event loop reads only the files of such a waiting thread, and never ``mem``.
-* Every other read goes through :func:`start_read`, which has a deadline.
+* Every other read runs in a worker thread (:func:`start_read`), and the mount stops waiting for it after a time.
 
 Before Linux 5.7 these files took ``cred_guard_mutex``, which execve holds from its first LOOKUP on.  The lock has had
 today's form since ``OLDEST_KERNEL``, and on older kernels the mount inspects no caller.

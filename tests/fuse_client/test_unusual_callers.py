@@ -1,5 +1,6 @@
 """Callers that the mount cannot identify for certain go by the present names too."""
 
+import errno
 import os
 import re
 import subprocess
@@ -9,7 +10,9 @@ from contextlib import closing
 import pytest
 
 from tests.support.fuse_mounts import REPOSITORY, FuseMount, Mounter, needs_calls
-from tests.support.programs import needs_fuse
+from tests.support.programs import eventually, needs_fuse
+from tests.support.replicated_cluster import running
+from tests.support.syscalls import refused
 from tests.support.unusual_callers import CALLERS, build
 
 pytestmark = pytest.mark.full
@@ -101,3 +104,22 @@ def test_callers_are_inspected_only_from_the_oldest_supported_kernel_on(mounter,
     assert mount.unmount() == 0
     inspected = set(re.findall(r"^opened /proc/(\d+)/", mount.text(), re.MULTILINE)) - {"0", str(process.pid)}
     assert inspected == ({str(os.getpid())} if inspects else set())
+
+
+@needs_fuse
+@pytest.mark.parametrize("caller", ["int80"], indirect=True)
+def test_a_direct_write_from_a_bad_address_cuts_nothing_off(caller):
+    """The kernel sends no WRITE, only the truncation to its cached size."""
+    with running(0) as machines:
+        here, there = (machines.mount(client) / "f" for client in range(2))
+        here.write_bytes(bytes(4096))
+        with open(os.open(here, os.O_RDWR | os.O_DIRECT), "rb+", 0) as file:
+            file.seek(4096)
+            with there.open("ab") as appending:
+                appending.write(bytes(4096))
+            with refused(errno.EFAULT):
+                caller._call(4, file.fileno(), 4096, 4096)
+            assert len(there.read_bytes()) == 8192
+            eventually(lambda: os.fstat(file.fileno()).st_size == 8192)
+            caller._call(93, file.fileno(), 4096, 0)  # ftruncate
+        assert len(there.read_bytes()) == 4096
