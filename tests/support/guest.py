@@ -1,4 +1,4 @@
-"""Debian's kernel in QEMU: a real NFS client, on a machine that need not have one.
+"""Debian's kernel in QEMU: a real NFS client, or FUSE on another kernel than this machine's.
 
 The guest has its own address on a tap device, whose other end is ``HOST``.  The device is in a private network
 namespace, so the guest reaches only what a test has put there.  The processor is emulated, which works everywhere.
@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 
 import pytest
 
-from tests.support.guest_image import FETCHED, KERNEL, Image, find
+from tests.support.guest_image import DEFAULT_KERNEL, FETCHED, Image, find
 from tests.support.tiers import CURRENT, QUICK
 
 HOST: Final = "10.0.2.2"
@@ -54,6 +54,8 @@ class Guest:
 
     def __init__(self, qemu: subprocess.Popen, line: socket.socket, console: Path) -> None:
         self._qemu, self._line, self._console = qemu, line, console
+        self.prefix = ["nsenter", f"--target={qemu.pid}", "--net"]
+        """A command that runs another outside the guest, where ``HOST`` is."""
         assert self._answer("booting", PATIENCE_S) == b"ready"
 
     def attempt(self, script: str, patience_s: float = PATIENCE_S) -> Ended:
@@ -104,13 +106,16 @@ class Guest:
         return answer[:-1]
 
 
-def require(*programs: str | Path) -> None:
+def require(*programs: str | Path, kernel: str = DEFAULT_KERNEL) -> None:
     """Skip the test unless a guest with these programs can run here."""
     assert os.environ[CURRENT] != QUICK.name, "the quick tier needs no QEMU: mark this test as full or long"
     if platform.machine() != "x86_64":
         pytest.skip("the guest runs this machine's programs, which are not for x86-64")
-    if missing := [str(needed) for needed in (_QEMU, KERNEL, "ip", *_ALWAYS, *programs) if find(needed) is None]:
+    needs = (_QEMU, FETCHED / DEFAULT_KERNEL, "ip", *_ALWAYS, *programs)
+    if missing := [str(needed) for needed in needs if find(needed) is None]:
         pytest.skip(f"the guest needs {', '.join(missing)}: run scripts/setup --for-tests")
+    if not (FETCHED / kernel).exists():
+        pytest.skip(f"apt offered no Linux {kernel} when scripts/fetch-guest filled build/guest")
     tried = subprocess.run([*_OWN_NETWORK, "true"], capture_output=True, text=True, check=False)
     if tried.returncode != 0:
         pytest.skip(f"the guest's network needs root and /dev/net/tun: {tried.stderr.strip()}")
@@ -123,19 +128,20 @@ def booted(
     files: Mapping[str, str | bytes] | None = None,
     prefix: Sequence[str] = _OWN_NETWORK,
     name: str = "guest",
+    kernel: str = DEFAULT_KERNEL,
 ) -> Iterator[Guest]:
     """A guest with busybox, ``programs`` (names, or absolute paths of files and folders) and ``files`` (contents).
 
     ``prefix`` is a command that becomes QEMU in a network namespace where ``MAKE_TAP`` has run.  With an empty prefix
     the guest reaches nothing, since this machine's own network must stay untouched.
     """
-    require(*programs)
+    require(*programs, kernel=kernel)
     ours, its = socket.socketpair()
     with ours, its, tempfile.TemporaryDirectory(prefix="qunfs-guest-") as folder:
         archive, console = Path(folder, "initramfs"), Path(folder, "console")
-        _image(programs, files or {}, name).write(archive)
+        _image(programs, files or {}, name, kernel).write(archive)
         network = _TAP if prefix else _ISOLATED
-        command = [*prefix, "setpriv", "--pdeathsig", "KILL", *_qemu_command(archive, its, network)]
+        command = [*prefix, "setpriv", "--pdeathsig", "KILL", *_qemu_command(kernel, archive, its, network)]
         with console.open("wb") as log:
             qemu = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=[its.fileno()])
         its.close()
@@ -146,7 +152,7 @@ def booted(
             qemu.wait()
 
 
-def _image(programs: Sequence[str | Path], files: Mapping[str, str | bytes], name: str) -> Image:
+def _image(programs: Sequence[str | Path], files: Mapping[str, str | bytes], name: str, kernel: str) -> Image:
     image = Image()
     image.bring([*_ALWAYS, *programs])
     image.put("/bin/sh", b"dash", stat.S_IFLNK | 0o777)  # busybox's shell prefers its own commands to those brought
@@ -156,18 +162,18 @@ def _image(programs: Sequence[str | Path], files: Mapping[str, str | bytes], nam
         "/etc/hosts": f"127.0.0.1 localhost\n{ADDRESS} {name}\n",
         "/etc/passwd": "root:x:0:0::/root:/bin/sh\n",
         "/etc/group": "root:x:0:\n",
-        **{f"/modules/{module.name}": module.read_bytes() for module in (FETCHED / "modules").iterdir()},
+        **{f"/modules/{module.name}": module.read_bytes() for module in (FETCHED / kernel / "modules").iterdir()},
     }
     for path, contents in {**standard, **files}.items():
         image.put(path, os.fsencode(contents))
     return image
 
 
-def _qemu_command(archive: Path, line: socket.socket, network: str) -> list[str]:
+def _qemu_command(kernel: str, archive: Path, line: socket.socket, network: str) -> list[str]:
     return [
         *(_QEMU, "-nodefaults", "-no-reboot", "-display", "none"),
         *("-accel", "tcg", "-cpu", "qemu64,+rdrand", "-m", "768"),
-        *("-kernel", str(KERNEL), "-initrd", str(archive), "-append", " ".join(_KERNEL_OPTIONS)),
+        *("-kernel", str(FETCHED / kernel / "vmlinuz"), "-initrd", str(archive), "-append", " ".join(_KERNEL_OPTIONS)),
         *("-netdev", network, "-device", "virtio-net-pci,netdev=net,romfile="),
         *("-serial", "stdio", "-chardev", f"socket,id=scripts,fd={line.fileno()}", "-serial", "chardev:scripts"),
     ]

@@ -11,7 +11,8 @@ from typing import Final
 
 FETCHED: Final = Path(__file__).parents[2] / "build" / "guest"
 """What scripts/fetch-guest has left."""
-KERNEL: Final = FETCHED / "vmlinuz"
+DEFAULT_KERNEL: Final = "default"
+"""Its folder in ``FETCHED`` has vmlinuz and the modules.  Other kernels are named by their series, such as "6.12"."""
 UNPACKED: Final = FETCHED / "root"
 """Packages with daemons.  In the guest their files lie where they would have been installed."""
 

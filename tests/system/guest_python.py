@@ -1,5 +1,7 @@
-"""Python and the POSIX suite for a guest.  Both bring their bytecode: under emulation compiling takes minutes."""
+"""Python, qunfs and the POSIX suite for a guest.  All bring their bytecode: under emulation compiling takes minutes."""
 
+import compileall
+import importlib.metadata
 import importlib.util
 import shutil
 import subprocess
@@ -7,6 +9,10 @@ import sys
 import sysconfig
 from pathlib import Path
 from typing import Final
+
+from packaging.requirements import Requirement
+
+from qunfs.fuse_client.binding import hooks_library
 
 PYTHON: Final = Path(sys.executable).resolve()
 
@@ -19,6 +25,22 @@ def interpreter() -> list[Path]:
     """What a guest needs to run ``PYTHON`` with the standard library."""
     library = Path(sysconfig.get_path("stdlib"))
     return [PYTHON, *(part for part in library.iterdir() if part.exists() and not part.name.startswith(_UNUSED))]
+
+
+def pack_qunfs(folder: Path) -> None:
+    """Fill a folder, for PYTHONPATH, with the sources of qunfs and the packages that they need."""
+    shutil.copytree(_TESTS.parent / "qunfs", folder / "qunfs", ignore=shutil.ignore_patterns("*.cpython-*.so"))
+    hooks_library.build(folder / "qunfs/fuse_client/binding")
+    names = ["qunfs"]
+    for name in names:
+        package = importlib.metadata.distribution(name)
+        needs = map(Requirement, package.requires or ())
+        names += {need.name for need in needs if not need.marker or need.marker.evaluate({"extra": ""})} - {*names}
+        for file in package.files if name != "qunfs" else ():
+            if ".." not in file.parts and file.locate().exists():
+                (folder / file).parent.mkdir(parents=True, exist_ok=True)
+                shutil.copy2(file.locate(), folder / file)
+    assert compileall.compile_dir(folder, quiet=1)
 
 
 def pack_posix_suite(folder: Path) -> str:
