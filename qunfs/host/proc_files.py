@@ -3,20 +3,21 @@
 A read must not need a lock that a program holds while it waits for the mount.  These are the locks that can sleep, by
 fs/proc/base.c, array.c and fd.c of Linux 6.1 and 6.12:
 
-=============================  ====================================================================================
-``syscall``, ``stack``         ``exec_update_lock``, and the caller's ``mmap_lock`` if Yama refuses.  ``syscall``
-                               also waits until a thread that is falling asleep has left the processor.
-``io``, ``stat``               ``exec_update_lock``
-``mem``                        as ``stack``, and ``mmap_lock``; a page fault may send a request to this mount
-``status``                     none, but if the process exits meanwhile, the reader is left to unmap its memory
-                               and so to wait for the write-back of its pages.  The same holds for ``stat``.
-``comm``, ``exe``, ``fdinfo``  none; the descriptor is that of a write, so it is no epoll or other special file
-``uid_map``, ``gid_map``       none
-=============================  ====================================================================================
+=========================  ========================================================================================
+``syscall``, ``stack``     ``exec_update_lock``, and the caller's ``mmap_lock`` if Yama refuses.  ``syscall`` also
+                           waits until a thread that is falling asleep has left the processor.
+``io``, ``stat``, ``exe``  ``exec_update_lock``
+``mem``                    as ``stack``, and ``mmap_lock``; a page fault may send a request to this mount
+``status``                 none, but if the process exits meanwhile, the reader is left to unmap its memory, and so
+                           to wait for the write-back of its pages.  The same holds for ``stat``.
+``fdinfo``                 none for the first argument of a call that writes: a file, pipe, socket or ring
+``comm``, ``*id_map``      none
+=========================  ========================================================================================
 
-execve holds ``exec_update_lock`` while it unmaps the old program and closes descriptors, and waits there only for FLUSH
-and for the write-back of pages.  It takes the lock after all other threads of the process have ended.  So while a
-thread waits for the reply to any other request, its process neither holds the lock nor exits.  Hence the rule:
+execve holds ``exec_update_lock`` while it unmaps the old program and, before September 2026, while it closes
+descriptors.  The only requests that it sends meanwhile are FLUSH and the write-back of pages.  It takes the lock after
+all other threads of the process have ended.  So while a thread waits for the reply to any other request, its process
+neither holds the lock nor exits.  This needs FUSE's write-back cache and asynchronous direct I/O to be off.  Hence:
 
 * The event loop reads only the files of such a waiting thread, and never ``mem``.
 * Every other read runs in a worker thread (:func:`start_read`), and the mount stops waiting for it after a time.
