@@ -535,7 +535,9 @@ class Service:
         """Forget a closed connection.  Pending replies for it are dropped."""
         log.debug("connection to %s ended: %s", connection.peer, reason)
         self._bytes_closed += connection.bytes_in + connection.bytes_out
-        del self._links[self._origins.pop(connection).link]
+        origin = self._origins.pop(connection)
+        del self._links[origin.link]
+        self._replica.disconnected(origin, time.monotonic())
         if connection.peer.kind == "server" and self._others.closed(connection, reason):
             self._dispatch(self._replica.unreachable(connection.peer.index, time.monotonic()))
 

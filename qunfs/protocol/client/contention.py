@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from qunfs.protocol.client.context import ClientContext
-from qunfs.protocol.model.messages import AskTurns
+from qunfs.protocol.model.messages import AskTurns, Enqueue
 
 _FAILURES_BEFORE_TURNS: Final = 8
 """Failed steps on an object before a client asks the replicas to time-slice it among the clients ("turns").
@@ -19,18 +19,18 @@ If it reset the count, other clients could starve this one by letting it through
 _OBJECTS_KEPT: Final = 4_096
 
 
-def lost(context: ClientContext, objects: Collection[int]) -> None:
-    """Count a failed step on the objects.  After too many, ask all servers to make clients take turns on them."""
+def lost(context: ClientContext, objects: Collection[int], steps: int = 1, *, at_once: bool = False) -> None:
+    """Count failed steps on the objects.  After too many, ask all servers to make clients take turns on them."""
     losses = context.losses
     if len(losses) > _OBJECTS_KEPT:
         losses.clear()
     for obj in objects:
-        losses[obj] = losses.get(obj, 0) + 1
-    if any(losses[obj] >= _FAILURES_BEFORE_TURNS for obj in objects):
+        losses[obj] = losses.get(obj, 0) + steps
+    if at_once or any(losses[obj] >= _FAILURES_BEFORE_TURNS for obj in objects):
         for obj in objects:
             del losses[obj]
         context.counters["turns asked for"] += 1
-        _broadcast(context, AskTurns(tuple(objects), True))
+        broadcast(context, AskTurns(tuple(objects), True))
 
 
 def got_on(context: ClientContext, objects: Iterable[int]) -> None:
@@ -43,9 +43,10 @@ def got_on(context: ClientContext, objects: Iterable[int]) -> None:
 
 def take_turn(context: ClientContext, objects: Iterable[int]) -> None:
     """Claim the objects if this is the client's time slice, so that no other client changes them during a read."""
-    _broadcast(context, AskTurns(tuple(objects), False))
+    broadcast(context, AskTurns(tuple(objects), False))
 
 
-def _broadcast(context: ClientContext, message: AskTurns) -> None:
+def broadcast(context: ClientContext, message: AskTurns | Enqueue, but: int = 0) -> None:
+    """Send a message that has no reply to all reachable servers, except those in the bitmap ``but``."""
     payload = message.pack(0)
-    context.rpc.outgoing += [(server, payload) for server in sorted(context.rpc.reachable)]
+    context.rpc.outgoing += [(server, payload) for server in sorted(context.rpc.reachable) if not but >> server & 1]

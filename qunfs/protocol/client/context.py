@@ -105,7 +105,6 @@ class ClientContext:
     """Sequence number of the latest update."""
     losses: dict[int, int] = field(default_factory=dict)
     """Map from object to its rough count of steps that failed under contention; see the ``contention`` module."""
-
     efforts: dict[int, int] = field(default_factory=dict)
     """Map from object to the number of update or repair requests since the last success or contention."""
     passes: Passes = field(default_factory=Passes)
@@ -122,6 +121,8 @@ class ClientContext:
 
     It gets the holder's client number and the reason.
     """
+    crowded: set[int] = field(default_factory=set)
+    """Objects that others changed while this client last waited in the queue for them."""
 
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
         """Return a pause of randomised exponential length, multiplied by ``stretch``.

@@ -2,9 +2,11 @@
 
 from typing import Final
 
+from qunfs.protocol.client.contention import got_on
 from qunfs.protocol.client.context import ClientContext, Leave, Queue, Running, ids_and_types
 from qunfs.protocol.client.query_round import Item, QueryRound
 from qunfs.protocol.client.query_rule import Agreed
+from qunfs.protocol.client.queueing import Place
 from qunfs.protocol.client.removal_check import find_gone, outcome_on_removed
 from qunfs.protocol.client.repair import repair
 from qunfs.protocol.model.errors import LocalError, Moved, OperationRefused, WrongType
@@ -143,6 +145,7 @@ def _is_answered_without(context: ClientContext, item: Item, gone: frozenset[int
 def _end_efforts(context: ClientContext, items: list[Item]) -> None:
     """Reset the request counts of the repaired objects, so that later repairs start with only a quorum again."""
     for item in items:
+        got_on(context, item.objects)  # Otherwise every reader of a busy object would ask for turns in the end.
         for obj in item.objects if item.proofs else ():
             context.efforts.pop(obj, None)
 
@@ -166,7 +169,12 @@ def _make_answerable(context: ClientContext, items: list[Item]) -> Running:
     yield Queue(tuple(sorted({obj for item in items for obj in item.objects})))
     for item in items:
         objects = item.objects
-        gone = yield from repair(context, objects, objects[0])
+        place = Place(context, objects[0])
+        try:
+            gone = yield from repair(context, objects, objects[0], 0, place)
+            place.finish()
+        finally:
+            place.leave()
         if not _is_answered_without(context, item, gone):
             item.proofs = context.planner.proofs(objects)
     yield from _leave_queues(items)

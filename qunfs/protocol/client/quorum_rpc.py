@@ -77,7 +77,7 @@ class Phase(metaclass=ABCMeta):
     """One round trip to a quorum.  A subclass defines the request and decides when the replies are enough."""
 
     __slots__ = (
-        "alike", "asked", "began", "everyone", "expected", "is_for_one", "name", "number", "objects", "order",
+        "alike", "asked", "began", "everyone", "expected", "held_s", "is_for_one", "name", "number", "objects", "order",
         "probe_at", "renewed", "replied", "replies", "resend_at", "resend_wait", "sent", "sent_again", "settle_at",
         "sufficient", "usual_s", "wanted",
     )  # fmt: skip
@@ -107,6 +107,8 @@ class Phase(metaclass=ABCMeta):
         self.began = self.probe_at = self.resend_at = 0.0
         self.settle_at = math.inf
         self.resend_wait = RESEND_MIN_S
+        self.held_s = 0.0
+        """If not 0, servers may rightly hold back their replies, and the phase ends with False after this time."""
         self.usual_s = 0.0
         """Typical reply time in this phase, against which slow servers are measured."""
 
@@ -202,7 +204,7 @@ class QuorumRpc:
         """
         self.silent_again: list[int] = []
         """Servers that missed a deadline again after their SLOW_FOR_S period, and sent nothing in between."""
-        self._round_trip = _FIRST_ROUND_TRIP_S
+        self._round_trip = self._last_trip = _FIRST_ROUND_TRIP_S
         self._ended_without: set[int] = set()
         """Servers that had not replied when a round trip gave up waiting for them."""
         self._wait_doublings = 0
@@ -259,6 +261,10 @@ class QuorumRpc:
         """Return the servers that are unreachable or currently marked as slow."""
         return [s for s in range(self._quorums.n) if s not in self.reachable or self._slow.get(s, 0.0) > now]
 
+    def round_trip_s(self) -> float:
+        """Return a high estimate of the round-trip time, which follows an increase at once."""
+        return max(self._round_trip, self._last_trip)
+
     def next_tick(self) -> float | None:
         """Return the time at which :meth:`tick` must next be called, or None."""
         soonest = math.inf
@@ -309,6 +315,9 @@ class QuorumRpc:
                 order = sorted(order, key=lambda s: (self._is_asked_last(s, now), s in self._silent))
             more = self._quorums.to_ask(prompt, order, phase.wanted - hopeful)
             self._send(phase, more, now)
+        if phase.held_s:
+            phase.probe_at = phase.began + phase.held_s
+            return
         if not more and now < phase.probe_at:
             return  # A flapping connection must not postpone asking further servers.
         patience = max(_PROBE_ROUND_TRIPS * self._round_trip, 2 * self._settling_s())
@@ -341,6 +350,10 @@ class QuorumRpc:
 
     def _probe(self, phase: Phase, now: float) -> None:
         """Mark the servers that missed the probe deadline as slow, and contact further servers."""
+        if phase.held_s:
+            self.cancel(phase)
+            self.finished.append((phase, False))
+            return
         late = [s for s in phase.asked if not phase.replied >> s & 1 and s in self.reachable]
         for server in late:
             if server in self._silent and self._slow.get(server, now + 1.0) <= now:
@@ -392,7 +405,7 @@ class QuorumRpc:
                 return
             phase.settle_at = math.inf
             outcome = phase.judge(True)
-            if outcome is not None:
+            if outcome is not None and not phase.held_s:
                 self._ended_without.update(server for server in phase.asked if not phase.replied >> server & 1)
         elif outcome is not None and self._wait_doublings and phase.replies <= phase.sufficient:
             self._wait_doublings -= 1
@@ -411,7 +424,8 @@ class QuorumRpc:
         A Byzantine server could otherwise stay silent until the client's time slice on a contended object is over.
         """
         if phase.settle_at == math.inf and self._quorums.contains_quorum(phase.replied):
-            phase.settle_at = now + max(self._settling_s(), (now - max(phase.asked.values())) / 2)
+            taken = self.round_trip_s() if phase.held_s else now - max(phase.asked.values())
+            phase.settle_at = now + max(self._settling_s(), taken / 2)
 
     def _ask_one_more(self, phase: Phase, now: float) -> None:
         """Contact one more server, because all replies have arrived and are inconclusive.
@@ -442,7 +456,7 @@ class QuorumRpc:
             return
         replies = phase.replies
         phase.take_untrusted(server, payload, self._quorums.n)
-        if phase.replies > replies and not phase.is_for_one:
+        if phase.replies > replies and not phase.is_for_one and not phase.held_s:
             self._record_reply_time(phase, server, now - asked_at, now)
         if phase.replies >= phase.sufficient or phase.replies >= len(phase.asked):
             self._judge(phase, now)
@@ -477,7 +491,7 @@ class QuorumRpc:
             self._slow.pop(server, None)
         usual = phase.sufficient - self._quorums.b
         if phase.replies == usual:
-            phase.usual_s = taken
+            phase.usual_s = self._last_trip = taken
             self._round_trip += (taken - self._round_trip) / _SMOOTHING
         elif phase.replies > usual and taken > SLOW_TIMES * phase.usual_s and taken > phase.usual_s + SETTLE_MIN_S:
             late_s = taken - phase.usual_s

@@ -5,6 +5,7 @@ from typing import Final
 from qunfs.protocol.client.contention import lost, take_turn
 from qunfs.protocol.client.context import ClientContext, Pause, Running
 from qunfs.protocol.client.history_read import Reading
+from qunfs.protocol.client.queueing import Place
 from qunfs.protocol.client.quorum_rpc import MatchingReplies
 from qunfs.protocol.client.removal_check import NONE_GONE, find_gone
 from qunfs.protocol.client.repair_plan import Inline, NeedObjects, Plan, Ready, Repair, Stuck
@@ -22,12 +23,14 @@ More steps mean contention or lying servers.
 """
 
 
-def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: int = 0) -> Running:
+def repair(
+    context: ClientContext, wanted: tuple[int, ...], home: int, ahead: int = 0, place: Place | None = None
+) -> Running:
     """Send barriers, copies and inline repairs until every ``wanted`` object is ready for an update (a METHOD).
 
     ``ahead`` is the bitmap of the servers that refused a METHOD; the first step uses their histories.  If unfinished
     multi-object updates link more objects than fit into one read, only the links nearest to the wanted objects are
-    followed.
+    followed.  With a ``place``, which the caller must leave, a repair that meets contention waits in the queue.
 
     Return an empty set on success.  If some wanted objects turn out to have been removed long ago, return those.
     """
@@ -48,7 +51,7 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
         if progress.is_held_up() and not progress.copies_at_once(need, aim):
             context.trust.reconsider(in_vain=not progress.contended)
             pause = progress.pause()
-            if pause is not None:
+            if pause is not None and not (place is not None and place.called_by and progress.may_hurry()):
                 yield pause
             # Claim this client's time slice on all the objects.  A step on only some of them would not keep other
             # clients off the rest.
@@ -90,6 +93,10 @@ def repair(context: ClientContext, wanted: tuple[int, ...], home: int, ahead: in
         if context.planner.method_views(wanted, frozenset()) is not None:
             return NONE_GONE
         met_tombstone = (not outcome.done and phase.meets_tombstone()) or (read is not None and read.is_foiled())
+        if not outcome.done and place is not None and place.is_needed(phase):
+            yield from place.wait(tuple(sorted(need | everything if _fit_one_read(need | everything) else need)))
+            if context.planner.method_views(wanted, frozenset()) is not None:
+                return NONE_GONE
 
 
 class _RepairProgress:
@@ -163,6 +170,10 @@ class _RepairProgress:
     def asks_everyone(self) -> bool:
         """Return whether to contact all servers instead of only the preferred quorum."""
         return self.steps >= _USUAL_STEPS or bool(self._context.trust.suspicion)
+
+    def may_hurry(self) -> bool:
+        """Return whether a client at the front of the queue may skip the pause, which would hold up all the others."""
+        return (self._done or self.contended) and not self._waited_at
 
     def takes_turns(self) -> bool:
         """Return whether the objects are time-sliced among clients, so that each step must first claim the slice."""

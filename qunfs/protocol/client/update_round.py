@@ -15,7 +15,7 @@ from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.evidence import outvoted
 from qunfs.protocol.model.history import Candidate, Kind, ObjectHistorySet, ReplicaHistory
-from qunfs.protocol.model.messages import Adopt, Shown, Status, UpdateReply, pack_update, pack_update_body
+from qunfs.protocol.model.messages import QUEUE_UP, Adopt, Shown, Status, UpdateReply, pack_update, pack_update_body
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
@@ -34,6 +34,7 @@ TURN_MAX_S: Final = 1.0
 """Maximum wait for this client's time slice on a contended object, since lying servers can influence the wait."""
 _WAIT_DIGITS: Final = 9
 """Maximum digits parsed of the microseconds in a BUSY reply.  A lying server may send any number of them."""
+_TICKET_DIGITS: Final = 18
 _USUAL_EFFORT: Final = 3
 """Requests in a normal update with repair: a METHOD, a barrier and a copy.
 
@@ -225,17 +226,27 @@ class UpdateRound(Phase):
 
     def turn(self) -> float:
         """Return the seconds until this client's time slice, at most what some correct server asks for, or 0."""
-        waits: list[tuple[float, int]] = []
+        waits: list[tuple[int, int]] = []
         for reply, servers in self.update_replies():
             if reply.status is Status.BUSY and reply.answer.isdigit():
-                waits.append((min(TURN_MAX_S, int(reply.answer[:_WAIT_DIGITS]) / 1e6), servers))
-        return _credible_wait(self._quorums, waits)
+                waits.append((int(reply.answer[:_WAIT_DIGITS]), servers))
+        return min(TURN_MAX_S, credible(self._quorums, waits) / 1e6)
+
+    def ticket(self) -> int:
+        """Return a ticket if more servers than can lie tell the client to wait in the queue, or else 0."""
+        tickets: list[tuple[int, int]] = []
+        for reply, servers in self.update_replies():
+            digits = reply.answer[len(QUEUE_UP) : len(QUEUE_UP) + _TICKET_DIGITS]
+            if reply.status is Status.BUSY and reply.answer.startswith(QUEUE_UP) and digits.isdigit():
+                tickets.append((int(digits), servers))
+        return credible(self._quorums, tickets)
 
     def meets_others(self) -> bool:
-        """Return whether more servers than can lie report another client's update or time slice on the objects."""
+        """Return whether more servers than can lie report another client's update, time slice or place in the queue."""
         met = 0
         for reply, servers in self.update_replies():
-            if reply.status is Status.FAIL or (reply.status is Status.BUSY and reply.answer.isdigit()):
+            is_put_off = reply.status is Status.BUSY and (reply.answer.isdigit() or reply.answer.startswith(QUEUE_UP))
+            if reply.status is Status.FAIL or is_put_off:
                 met |= servers
         return self._quorums.exceeds_malevolent(met & ~self.later)
 
@@ -423,14 +434,14 @@ def _has_run_method(status: Status, answer: bytes) -> bool:
     return status is Status.ANSWERED or (status is Status.ACCEPTED and answer != b"")
 
 
-def _credible_wait(quorums: QuorumSystem, waits: list[tuple[float, int]]) -> float:
-    """Return the longest wait that more servers than can lie ask for or exceed."""
+def credible(quorums: QuorumSystem, numbers: list[tuple[int, int]]) -> int:
+    """Return the highest of (number, bitmap of servers) that more servers than can lie report or exceed, or 0."""
     told = 0
-    for wait, servers in sorted(waits, reverse=True):
+    for number, servers in sorted(numbers, reverse=True):
         told |= servers
         if quorums.exceeds_malevolent(told):
-            return wait
-    return 0.0
+            return number
+    return 0
 
 
 def _later(context: ClientContext, candidate: Candidate) -> int:

@@ -70,6 +70,7 @@ class Type(IntEnum):
     RECALL = 11
     NEWS = 12
     HOLD = 13
+    ENQUEUE = 14
     QUERY_REPLY = 17
     UPDATE_REPLY = 18
     STATUS_REPLY = 20
@@ -230,6 +231,27 @@ class AskTurns(NamedTuple):
         return _pack(Type.TURNS, number, self)
 
 
+QUEUE_UP: Final = b"queue "
+"""Start of the answer in a BUSY reply that tells the client to send :class:`Enqueue`.  A ticket follows."""
+
+
+class Enqueue(NamedTuple):
+    """A read of histories that is answered when the sender is at the front of the queue for all the objects.
+
+    The lowest ``ticket`` is first, and ``lot`` breaks ties.  The reply's answer is the number of waiters that were
+    served meanwhile, or empty if the sender got no place.  With ticket 0 the sender leaves, and there is no reply.
+    """
+
+    objects: tuple[int, ...]
+    ticket: int
+    lot: int
+    hold_ms: int
+    """The time that the sender needs at the front."""
+
+    def pack(self, number: int) -> bytes:
+        return _pack(Type.ENQUEUE, number, self)
+
+
 class ClockQuestion(NamedTuple):
     """A replica's request for a peer's synchronized clock, by which contending clients get their time slices."""
 
@@ -345,6 +367,11 @@ class ResultParts:
         """Append one result.  ``lts`` are packed timestamps, and ``onward`` has the fields of :class:`Followed`."""
         self.size += len(answer)
         self._results.append((code, lts, answer, shown, onward))
+
+    def set_answer(self, answer: bytes) -> None:
+        """Replace the answer of the last result."""
+        code, lts, _, shown, onward = self._results[-1]
+        self._results[-1] = (code, lts, answer, shown, onward)
 
     def pack(self, number: int) -> bytes:
         """Return the serialized reply."""
@@ -548,6 +575,7 @@ ToServer = (
     | Sync
     | Roll
     | AskTurns
+    | Enqueue
     | ClockQuestion
     | Begin
     | Recall

@@ -42,6 +42,7 @@ from qunfs.protocol.model.messages import (
     ClockQuestion,
     ClockReply,
     Culled,
+    Enqueue,
     Followed,
     Listed,
     LivesReply,
@@ -351,6 +352,14 @@ def _ask_turns_untrusted(body: object) -> AskTurns:
     return AskTurns(tuple([_object_untrusted(obj) for obj in _list_untrusted(objects, _OBJECTS_MAX)]), begin)
 
 
+def _enqueue_untrusted(body: object) -> Enqueue:
+    listed, ticket, lot, hold_ms = _fields_untrusted(body, tuple, int, int, int)
+    objects = [_object_untrusted(obj) for obj in _list_untrusted(listed, _OBJECTS_MAX)]
+    if not objects or objects != sorted(set(objects)) or min(ticket, lot, hold_ms) < 0:
+        raise MalformedMessage("objects missing or out of order, or a negative number")
+    return Enqueue(tuple(objects), ticket, lot, hold_ms)
+
+
 def _clock_untrusted(body: object) -> ClockQuestion:
     _fields_untrusted(body)
     return ClockQuestion()
@@ -380,6 +389,7 @@ _TO_SERVER: Final[dict[int, Callable[[object], ToServer]]] = {
     int(Type.ROLL): _roll_untrusted,
     int(Type.NEWS): _ask_news_untrusted,
     int(Type.HOLD): _hold_untrusted,
+    int(Type.ENQUEUE): _enqueue_untrusted,
     int(Type.TURNS): _ask_turns_untrusted,
     int(Type.CLOCK): _clock_untrusted,
     int(Type.BEGIN): _begin_untrusted,

@@ -18,10 +18,12 @@ ROOTS_IN_GETATTR: Final = 14
 """The protocol from which GETATTR also returns the root hash of a file's contents."""
 SHARING: Final = 14
 """The protocol that added volumes and ACLs."""
-PROTOCOL: Final = 14
+QUEUES: Final = 15
+"""The protocol that added the queue for contended objects."""
+PROTOCOL: Final = 15
 """The newest protocol that this release supports."""
-OLDEST: Final = FIRST if PROTOCOL <= HEARTBEATS else PROTOCOL - 1
-"""The oldest protocol that this release supports.  The previous release leaves upgraded clusters at 12 or 13."""
+OLDEST: Final = FIRST
+"""The oldest protocol that this release supports."""
 PROTOCOL_END: Final = 1 << 16
 """Exclusive upper bound of protocol numbers.
 

@@ -37,6 +37,7 @@ from qunfs.protocol.model.history import (
 )
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import (
+    QUEUE_UP,
     Adopt,
     AskTurns,
     Begin,
@@ -47,8 +48,10 @@ from qunfs.protocol.model.messages import (
     ClockQuestion,
     ClockReply,
     Culled,
+    Enqueue,
     LivesReply,
     Query,
+    QueryItem,
     Recall,
     RecallReply,
     Roll,
@@ -69,6 +72,7 @@ from qunfs.protocol.model.messages import (
 from qunfs.protocol.model.operation import Code, MethodClass, Operation, Registry
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.protocol_numbers import QUEUES
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 from qunfs.protocol.model.recent_cache import Recent
 from qunfs.protocol.replica.abandoned_record_limit import AbandonedRecordLimit
@@ -93,6 +97,7 @@ from qunfs.protocol.replica.admission import (
 )
 from qunfs.protocol.replica.change_feed_replies import changed_rows, news_of
 from qunfs.protocol.replica.common_clock import CommonClock
+from qunfs.protocol.replica.contention_queue import ContentionQueue, Waiter
 from qunfs.protocol.replica.culling import invalid_in
 from qunfs.protocol.replica.execution import run_update
 from qunfs.protocol.replica.full_disk import DiskRationing
@@ -191,6 +196,7 @@ class Replica:
         """Map from a serialized record to the answer of its update."""
         self._holds = UpdatePauses()
         self._repair_rate = RepairRate()
+        self._queue: ContentionQueue[Origin] = ContentionQueue()
         self._taking_turns = Turns()
         self._common_clock = CommonClock(server, quorums)
         self._turn_enforcer = TurnEnforcer(self._taking_turns, self._common_clock, self.patience)
@@ -307,6 +313,8 @@ class Replica:
                 reply = self._reader.answer(message.items, rights, bytes_max, client, now).pack(number)
             elif isinstance(message, Update):
                 outcome = self._update(origin, message, payload, now, wall_ns)
+                if self._queue.fronts and message.request.operation and outcome and outcome.status <= Status.ANSWERED:
+                    self._queue.leave(origin, tuple([view.obj for view in message.request.views]), now)
                 reply = None if outcome is None else outcome.pack(number)
             elif isinstance(message, Adopt):
                 outcome = self._adopt(origin, message, payload, now, wall_ns)
@@ -323,6 +331,10 @@ class Replica:
             elif isinstance(message, AskTurns):
                 if self._rights_of(origin) is not None:
                     self._turn_enforcer.ask(client, message, now, wall_ns)
+                    self._queue.dismiss(self._taking_turns.contests, now)
+                reply = None
+            elif isinstance(message, Enqueue):
+                self._enqueue(origin, number, message, now)
                 reply = None
             elif isinstance(message, Roll):
                 reply = self._roll(origin, message, now).pack(number)
@@ -336,7 +348,42 @@ class Replica:
             sends = [] if reply is None else [new_tuple(Send, (origin, _NO_SERVER, reply))]
         if self._sync.outgoing or self._lives.outgoing or self._beginning is not None:
             sends += self._outgoing()
+        if self._queue.to_call:
+            sends += self._call_waiters(now)
         return sends
+
+    def _enqueue(self, origin: Origin, number: int, message: Enqueue, now: float) -> None:
+        """Give the sender a place in the queue, unless turns are in force or clients may not know the queue."""
+        rights = self._rights_of(origin)
+        waiter = Waiter(origin, 0 if origin.is_server else origin.principal, number, message)
+        if not message.ticket:
+            self._queue.leave(origin, message.objects, now)
+        elif rights is None or not self._has_queue(message.objects):
+            self._queue.to_call.append(waiter)
+        else:
+            self._queue.join(waiter, rights, now)
+
+    def _has_queue(self, objects: tuple[int, ...]) -> bool:
+        return self.limits.protocol >= QUEUES and not any(obj in self._taking_turns.contests for obj in objects)
+
+    def _call_waiters(self, now: float) -> list[Send]:
+        """Send the waiters that are due their objects' present histories."""
+        sends: list[Send] = []
+        called, self._queue.to_call = self._queue.to_call, []
+        for waiter in called:
+            item = QueryItem(waiter.objects, (b"",) * len(waiter.objects), want_auth=True)
+            try:
+                parts = self._reader.answer((item,), None, self.limits.reply_bytes_max, waiter.client, now)
+                parts.set_answer(b"%d" % waiter.passed if waiter.hold_s else b"")
+                reply = parts.pack(waiter.number)
+            except ObjectDamaged:
+                reply = UpdateReply(Status.BUSY).pack(waiter.number)
+            sends.append(Send(waiter.origin, _NO_SERVER, reply))
+        return sends
+
+    def disconnected(self, origin: Origin, now: float) -> None:
+        """Remove a closed connection from the queue.  The next waiters are called by the next step or tick."""
+        self._queue.leave(origin, (), now)
 
     def _rights_of(self, origin: Origin) -> Rights | None:
         """Return the sender's rights, or None for a server or a client that is not in the cluster file."""
@@ -349,6 +396,9 @@ class Replica:
             sends += self._resume(finished, now, wall_ns)
         if self._taking_turns.contests:
             sends += _to_servers(self._turn_enforcer.tick(now, wall_ns))
+        if self._queue.fronts or self._queue.to_call:
+            self._queue.tick(now)
+            sends += self._call_waiters(now)
         if self._lives.are_untold:
             self._lives.tick(now)
         if self._life is not None:
@@ -407,8 +457,8 @@ class Replica:
         return self._outgoing()
 
     def busy(self) -> bool:
-        """Return whether :meth:`tick` has work: syncs, reaping, a hold, time slicing, startup or announcements."""
-        if self._may_reap() or self._holds.link is not None:
+        """Return whether :meth:`tick` has work: syncs, reaping, a hold, contention, startup or announcements."""
+        if self._may_reap() or self._holds.link is not None or self._queue.fronts or self._queue.to_call:
             return True
         is_beginning = self._beginning is not None or (self._life is not None and self._life.is_unnoted)
         return len(self._sync) > 0 or len(self._taking_turns.contests) > 0 or self._lives.are_untold or is_beginning
@@ -529,6 +579,8 @@ class Replica:
             put_off = self._turn_enforcer.put_off(request.client, candidate.objects, now, wall_ns)
             if put_off is not None:
                 return put_off
+        if self._queue.fronts and (held := self._queue.holder_against(origin, candidate.objects)):
+            return UpdateReply(Status.BUSY, answer=QUEUE_UP + b"%d" % (self.store.history(held).latest.lt.time + 1))
         culled = self._invalid(request, message.column, wall_ns)
         if culled:
             self.counters["culled"] += 1
@@ -635,6 +687,8 @@ class Replica:
             return UpdateReply(Status.BUSY)
         if volume and not self.growth.admits(origin.principal, candidate, own, views, wall_ns):
             return UpdateReply(Status.BUSY)
+        if self._queue.fronts:
+            self._queue.leave(origin, candidate.objects, now, candidate.lt.time + 1)
         redo: list[Redo] = [*views.values()]
         return self._accept(made, own, redo, run.answer, home=candidate.objects.index(operation.home))
 

@@ -1,0 +1,164 @@
+"""The queue in which clients wait for contended objects (protocol.md, "The queue").  It only delays requests.
+
+Replicas do not talk about it.  They agree on who is first because they order waiters by the same numbers: the tickets
+that clients show, and the logical times of the updates that they have made.
+"""
+
+from collections import Counter
+from collections.abc import Container, Iterable
+from typing import Final, Generic, TypeVar
+
+from qunfs.protocol.model.messages import Enqueue
+from qunfs.protocol.model.recent_cache import Recent
+from qunfs.protocol.replica.admission import Rights
+
+_Origin = TypeVar("_Origin")
+
+HOLD_MAX_S: Final = 0.5
+"""Longest time at the front for a client that may write anywhere."""
+LIMITED_HOLD_MAX_S: Final = 0.15
+"""The same for a read-only or confined client.  One request during turns holds an object for as long."""
+PLACES_MAX: Final = 512
+"""Maximum number of waiters of one client."""
+_FLOORS_KEPT: Final = 8_192
+
+
+class Waiter(Generic[_Origin]):
+    """One request to be called."""
+
+    def __init__(self, origin: _Origin, client: int, number: int, request: Enqueue) -> None:
+        self.origin, self.client, self.number, self.request = origin, client, number, request
+        self.objects = request.objects
+        self.rank = (request.ticket, request.ticket, request.lot, client)
+        self.hold_s = 0.0
+        """The time that it may spend at the front, or 0 if it has no place and is answered like any read."""
+        self.passed = 0
+        """Number of waiters that have left the front while this one waited."""
+
+
+def _hold_max_s(rights: Rights) -> float:
+    return HOLD_MAX_S if rights.read_write and not rights.volume else LIMITED_HOLD_MAX_S
+
+
+def _rank(waiter: Waiter[_Origin]) -> tuple[int, int, int, int]:
+    return waiter.rank
+
+
+class ContentionQueue(Generic[_Origin]):
+    """The waiters at one replica, for all objects in one order, so that there is no deadlock."""
+
+    def __init__(self) -> None:
+        self.fronts: dict[int, Waiter[_Origin]] = {}
+        """Map from an object to the waiter that has been called for it.  It is empty unless clients are contending."""
+        self.to_call: list[Waiter[_Origin]] = []
+        """Waiters that are due their reply.  The replica drains this list."""
+        self._waiters: list[Waiter[_Origin]] = []
+        self._places: Counter[int] = Counter()
+        self._floors: Recent[tuple[int, int], int] = Recent(_FLOORS_KEPT)
+        """Map from (object, client) to the lowest ticket that counts for the client, since it was last at the front."""
+        self._held_s: dict[tuple[int, int], float] = {}
+        """Map from (object, client) to the time that the client has been at the front since it last left it."""
+        self._charged = 0.0
+
+    def join(self, waiter: Waiter[_Origin], rights: Rights, now: float) -> None:
+        """Add a waiter, in place of an earlier request of its sender for the same objects."""
+        for old in [one for one in self._waiters if one.objects == waiter.objects and one.origin == waiter.origin]:
+            waiter.passed = old.passed if old.number == waiter.number else 0
+            self._drop(old)
+        if self._is_full(waiter.client):
+            self.to_call.append(waiter)
+            return
+        waiter.hold_s = min(max(1, waiter.request.hold_ms) / 1000, _hold_max_s(rights))
+        self._places[waiter.client] += 1
+        self._waiters.append(waiter)
+        self._rerank(waiter)
+        self._call(now)
+
+    def _is_full(self, client: int) -> bool:
+        return self._places[client] >= PLACES_MAX
+
+    def holder_against(self, origin: _Origin, objects: Iterable[int]) -> int:
+        """Return one of the objects for which another connection has been called, or 0."""
+        for obj in objects:
+            if obj in self.fronts and self.fronts[obj].origin != origin:
+                return obj
+        return 0
+
+    def leave(self, origin: _Origin, objects: tuple[int, ...], now: float, next_time: int = 0) -> None:
+        """Remove a connection's waiters for any of the objects, or all its waiters if none is given.
+
+        ``next_time`` is the logical time that follows the update which the connection has just made, if any.
+        """
+        own = [one for one in self._waiters if one.origin == origin]
+        self._remove([one for one in own if not objects or any(obj in objects for obj in one.objects)], now, next_time)
+
+    def dismiss(self, objects: Container[int], now: float) -> None:
+        """Answer the waiters for any of the objects at once, without a place."""
+        dismissed = [one for one in self._waiters if any(obj in objects for obj in one.objects)]
+        self._remove(dismissed, now)
+        for waiter in dismissed:
+            waiter.hold_s = 0.0
+        self.to_call += dismissed
+
+    def tick(self, now: float) -> None:
+        """Remove the waiters whose clients have used up their time at the front."""
+        self._charge(now)
+        overdue = [one for obj, one in self.fronts.items() if self._held_s[obj, one.client] > one.hold_s]
+        self._remove(list(dict.fromkeys(overdue)), now)
+
+    def _remove(self, waiters: list[Waiter[_Origin]], now: float, next_time: int = 0) -> None:
+        if not waiters:
+            return
+        self._charge(now)
+        for waiter in waiters:
+            self._drop(waiter)
+            for obj in waiter.objects:
+                if self._held_s.pop((obj, waiter.client), None) is not None:
+                    self._send_back(waiter.client, obj, next_time)
+        self._call(now)
+
+    def _drop(self, waiter: Waiter[_Origin]) -> None:
+        self._waiters.remove(waiter)
+        self._places[waiter.client] -= 1
+
+    def _send_back(self, client: int, obj: int, next_time: int) -> None:
+        """Put a client that has been at the front behind the other clients that wait for the object.
+
+        An update's logical time is the same at all replicas, and above all honest tickets.  The other way depends on
+        who has arrived here so far, so replicas may disagree.
+        """
+        waiting = [one for one in self._waiters if obj in one.objects]
+        floor = next_time or 1 + max([one.rank[0] for one in waiting if one.client != client], default=0)
+        self._floors.put((obj, client), floor)
+        for waiter in waiting:
+            waiter.passed += 1
+            if waiter.client == client:
+                self._rerank(waiter)
+
+    def _rerank(self, waiter: Waiter[_Origin]) -> None:
+        floor = max([self._floors.get((obj, waiter.client)) or 0 for obj in waiter.objects])
+        request = waiter.request
+        waiter.rank = (max(floor, request.ticket), request.ticket, request.lot, waiter.client)
+
+    def _charge(self, now: float) -> None:
+        for obj, waiter in self.fronts.items():
+            self._held_s[obj, waiter.client] = self._held_s.get((obj, waiter.client), 0.0) + now - self._charged
+        self._charged = now
+
+    def _call(self, now: float) -> None:
+        """Give each object to its first waiter that can have all its objects, even if another was called before."""
+        if now != self._charged:
+            self._charge(now)
+        self._waiters.sort(key=_rank)
+        fronts: dict[int, Waiter[_Origin]] = {}
+        for waiter in self._waiters:
+            for obj in waiter.objects:
+                if obj in fronts:
+                    break
+            else:
+                for obj in waiter.objects:
+                    fronts[obj] = waiter
+                    self._held_s.setdefault((obj, waiter.client), 0.0)
+                if self.fronts.get(waiter.objects[0]) is not waiter:
+                    self.to_call.append(waiter)
+        self.fronts = fronts
