@@ -19,18 +19,23 @@ If it reset the count, other clients could starve this one by letting it through
 _OBJECTS_KEPT: Final = 4_096
 
 
-def lost(context: ClientContext, objects: Collection[int], steps: int = 1, *, at_once: bool = False) -> None:
+def lost(context: ClientContext, objects: Collection[int], steps: int = 1) -> None:
     """Count failed steps on the objects.  After too many, ask all servers to make clients take turns on them."""
     losses = context.losses
     if len(losses) > _OBJECTS_KEPT:
         losses.clear()
     for obj in objects:
         losses[obj] = losses.get(obj, 0) + steps
-    if at_once or any(losses[obj] >= _FAILURES_BEFORE_TURNS for obj in objects):
-        for obj in objects:
-            del losses[obj]
-        context.counters["turns asked for"] += 1
-        broadcast(context, AskTurns(tuple(objects), True))
+    if any(losses[obj] >= _FAILURES_BEFORE_TURNS for obj in objects):
+        ask_for_turns(context, objects)
+
+
+def ask_for_turns(context: ClientContext, objects: Collection[int]) -> None:
+    """Ask all servers to make clients take turns on the objects."""
+    for obj in objects:
+        context.losses.pop(obj, None)
+    context.counters["turns asked for"] += 1
+    broadcast(context, AskTurns(tuple(objects), True))
 
 
 def got_on(context: ClientContext, objects: Iterable[int]) -> None:

@@ -123,6 +123,8 @@ class ClientContext:
     """
     crowded: set[int] = field(default_factory=set)
     """Objects that others changed while this client last waited in the queue for them."""
+    delays: dict[int, float] = field(default_factory=dict)
+    """Map from object to the time lost in its queue, beyond what the number of waiters explains."""
 
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
         """Return a pause of randomised exponential length, multiplied by ``stretch``.

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from qunfs.protocol.client.contention import broadcast, lost
+from qunfs.protocol.client.contention import ask_for_turns, broadcast, lost
 from qunfs.protocol.client.context import ClientContext, Running
 from qunfs.protocol.client.history_read import Reading
 from qunfs.protocol.client.quorum_rpc import RESEND_MAX_S
@@ -18,14 +18,16 @@ _WAIT_TRIPS: Final = 1000
 _WAIT_MIN_S: Final = 4.0
 _WAIT_MAX_S: Final = 20.0
 """The time in the queue after which a client asks for turns, in round trips, at least and at most."""
-_TRIPS_FOR_EACH: Final = 3
-_OWN_TRIPS: Final = 2
-_JITTER_S: Final = 0.002
-"""An operation is slow if it takes more than so many round trips for each waiter before it, and for itself."""
-_SLOW_STEPS: Final = 5
-"""Number of failed steps that a slow operation counts for.  The third in a row then asks for turns."""
+_WAITS_MAX: Final = 8
+"""Number of times that one operation joins the queue before it asks for turns."""
+_FAIR_TRIPS: Final = 3
+"""Round trips that an operation may take for each waiter that is served before it, and for itself.  One is usual."""
+_DELAY_MAX_S: Final = 1.0
+"""Time lost beyond that after which a client asks for turns.  One wait counts for less than half, as servers stall."""
+_REPAIR_STEPS: Final = 4
+"""Number of failed steps that a repair at the front counts for.  Correct clients leave nothing to repair."""
 _COUNT_DIGITS: Final = 6
-_CROWDED_KEPT: Final = 4_096
+_OBJECTS_KEPT: Final = 4_096
 
 
 class Place:
@@ -35,12 +37,13 @@ class Place:
         self._context: Final = context
         self._home: Final = home
         self._objects: tuple[int, ...] = ()
-        self._ticket = self._lot = self._passed = 0
+        self._ticket = self._lot = self._passed = self._waits = 0
         self._joined = 0.0
         self._is_suspended = False
         """True once the replicas have given no place, as during turns."""
         self.called_by = 0
         """Bitmap of the servers that have called this operation to the front."""
+        self.has_repaired = False
 
     def is_needed(self, failed: UpdateRound, has_raced: bool = True) -> bool:
         """Record a failed round, and return whether to wait in the queue before the next."""
@@ -69,21 +72,19 @@ class Place:
     def wait(self, objects: tuple[int, ...]) -> Running:
         """Wait until a quorum has called this operation and sent the objects' histories.  Return whether it has."""
         context, before = self._context, self._next_time()
-        if objects != self._objects:
-            self.leave()
-            self._objects, self._joined, self._passed = objects, context.now(), 0
+        self._objects, self._joined, self._waits = objects, self._joined or context.now(), self._waits + 1
         self._ticket, self._lot = self._ticket or before, self._lot or 1 + int(context.uniform() * (1 << 32))
         context.counters["waits in queue"] += 1
         trip_s = context.rpc.round_trip_s()
         hold_ms = int(1000 * max(_HOLD_MIN_S, _HOLD_TRIPS * trip_s))
         phase = _Call(context, Enqueue(objects, self._ticket, self._lot, hold_ms))
         phase.held_s = min(_WAIT_MAX_S, max(_WAIT_MIN_S, _WAIT_TRIPS * trip_s))
-        is_answered = yield phase
+        is_answered = self._waits <= _WAITS_MAX and (yield phase)
         passed = phase.passed() if is_answered else -1
         if passed < 0:
             self._suspend(objects)
             if not is_answered:
-                lost(context, objects, at_once=True)
+                ask_for_turns(context, objects)
             return False
         self.called_by, self._passed = phase.replied, self._passed + passed
         self._note_crowd(self._next_time() > before)
@@ -97,7 +98,7 @@ class Place:
     def _note_crowd(self, has_changed: bool) -> None:
         """Have the next update of the object queue at once if others have changed it, since a first try would fail."""
         crowded = self._context.crowded
-        if len(crowded) > _CROWDED_KEPT:
+        if len(crowded) > _OBJECTS_KEPT:
             crowded.clear()
         if has_changed:
             crowded.add(self._home)
@@ -110,22 +111,29 @@ class Place:
         return bool(trust.preference(obj).view & ~self.called_by or trust.suspicion)
 
     def finish(self, done: UpdateRound | None = None) -> None:
-        """Leave the queue after a success.  If the operation was slow for the number of waiters, count a failure.
+        """Leave the queue after a success, and ask for turns if rivals keep wasting this client's time."""
+        if self.called_by:
+            if self.has_repaired:
+                lost(self._context, self._objects, _REPAIR_STEPS)
+            self._count_delay()
+        self.leave(done)
+        self._joined, self._passed, self._waits, self.has_repaired = 0.0, 0, 0, False
 
-        No replica can tell whether a rival wastes time, because it may show itself to each at another moment.
-        """
-        if self.called_by and self._was_slow():
-            lost(self._context, self._objects, _SLOW_STEPS)
-        self.leave(0 if done is None else done.agreed)
+    def _count_delay(self) -> None:
+        """Add up the time lost.  No replica can, because a rival may hold up each of them at another moment."""
+        context, delays = self._context, self._context.delays
+        lost_s = context.now() - self._joined - _FAIR_TRIPS * (self._passed + 1) * context.rpc.round_trip_s()
+        delay_s = delays.pop(self._home, 0.0) + min(lost_s, 0.45 * _DELAY_MAX_S * self._waits)
+        if delay_s > _DELAY_MAX_S:
+            ask_for_turns(context, self._objects)
+        elif delay_s > 0 and len(delays) < _OBJECTS_KEPT:
+            delays[self._home] = delay_s
 
-    def _was_slow(self) -> bool:
-        context, trips = self._context, _TRIPS_FOR_EACH * self._passed + _OWN_TRIPS + 0.5
-        return context.now() - self._joined > trips * context.rpc.round_trip_s() + _JITTER_S
-
-    def leave(self, gone: int = 0) -> None:
-        """Leave the queue at all servers but those in ``gone``, which have run the update and so know."""
+    def leave(self, done: UpdateRound | None = None) -> None:
+        """Leave the queue.  The servers that have run the update in the round ``done`` need not be told."""
         if self._objects:
-            broadcast(self._context, Enqueue(self._objects, 0, 0, 0), gone)
+            gone, ticket = (0, 0) if done is None else (done.agreed, done.candidate.lt.time + 1)
+            broadcast(self._context, Enqueue(self._objects, ticket, self._lot, 0), gone)
         self._objects, self.called_by = (), 0
 
 

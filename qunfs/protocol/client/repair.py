@@ -89,11 +89,14 @@ def repair(
             outcome, phase = yield from adopt(context, plan, home, everyone)
         else:
             outcome, phase = yield from send(context, plan.prepared, home, everyone)
-        progress.note_outcome(outcome.done, phase, need)
+            if place is not None and place.called_by:
+                place.has_repaired = True
+        queues = not outcome.done and place is not None and place.is_needed(phase, not place.called_by)
+        progress.note_outcome(outcome.done, phase, frozenset() if queues else need)
         if context.planner.method_views(wanted, frozenset()) is not None:
             return NONE_GONE
         met_tombstone = (not outcome.done and phase.meets_tombstone()) or (read is not None and read.is_foiled())
-        if not outcome.done and place is not None and place.is_needed(phase):
+        if queues and place is not None:
             yield from place.wait(tuple(sorted(need | everything if _fit_one_read(need | everything) else need)))
             if context.planner.method_views(wanted, frozenset()) is not None:
                 return NONE_GONE

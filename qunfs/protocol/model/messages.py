@@ -238,8 +238,10 @@ QUEUE_UP: Final = b"queue "
 class Enqueue(NamedTuple):
     """A read of histories that is answered when the sender is at the front of the queue for all the objects.
 
-    The lowest ``ticket`` is first, and ``lot`` breaks ties.  The reply's answer is the number of waiters that were
-    served meanwhile, or empty if the sender got no place.  With ticket 0 the sender leaves, and there is no reply.
+    The lowest ``ticket`` is first, and the operation's random ``lot`` breaks ties.  The reply's answer is the number
+    of waiters that were served meanwhile, or empty if the sender got no place.
+
+    With ``hold_ms`` 0 the sender leaves, and there is no reply.  ``ticket`` is then the one that its update has earned.
     """
 
     objects: tuple[int, ...]

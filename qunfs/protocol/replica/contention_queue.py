@@ -53,6 +53,7 @@ class ContentionQueue(Generic[_Origin]):
         self.to_call: list[Waiter[_Origin]] = []
         """Waiters that are due their reply.  The replica drains this list."""
         self._waiters: list[Waiter[_Origin]] = []
+        self._awaited: set[int] = set()
         self._places: Counter[int] = Counter()
         self._floors: Recent[tuple[int, int], int] = Recent(_FLOORS_KEPT)
         """Map from (object, client) to the lowest ticket that counts for the client, since it was last at the front."""
@@ -61,36 +62,42 @@ class ContentionQueue(Generic[_Origin]):
         self._charged = 0.0
 
     def join(self, waiter: Waiter[_Origin], rights: Rights, now: float) -> None:
-        """Add a waiter, in place of an earlier request of its sender for the same objects."""
-        for old in [one for one in self._waiters if one.objects == waiter.objects and one.origin == waiter.origin]:
+        """Add a waiter, in place of an earlier request for the same operation."""
+        self._charge(now)
+        for old in self._of(waiter.origin, waiter.request.lot):
             waiter.passed = old.passed if old.number == waiter.number else 0
-            self._drop(old)
+            self._drop(old, [obj for obj in old.objects if obj not in waiter.objects])
         if self._is_full(waiter.client):
             self.to_call.append(waiter)
             return
-        waiter.hold_s = min(max(1, waiter.request.hold_ms) / 1000, _hold_max_s(rights))
+        waiter.hold_s = min(waiter.request.hold_ms / 1000, _hold_max_s(rights))
         self._places[waiter.client] += 1
         self._waiters.append(waiter)
         self._rerank(waiter)
-        self._call(now)
+        self._call()
+
+    def _of(self, origin: _Origin, lot: int | None = None) -> list[Waiter[_Origin]]:
+        return [one for one in self._waiters if (lot is None or one.request.lot == lot) and one.origin == origin]
 
     def _is_full(self, client: int) -> bool:
         return self._places[client] >= PLACES_MAX
 
-    def holder_against(self, origin: _Origin, objects: Iterable[int]) -> int:
-        """Return one of the objects for which another connection has been called, or 0."""
+    def barring(self, origin: _Origin, objects: Iterable[int]) -> int:
+        """Return one of the objects that has waiters, and for which this connection has not been called, or 0."""
         for obj in objects:
-            if obj in self.fronts and self.fronts[obj].origin != origin:
+            if obj in self._awaited and (obj not in self.fronts or self.fronts[obj].origin != origin):
                 return obj
         return 0
 
-    def leave(self, origin: _Origin, objects: tuple[int, ...], now: float, next_time: int = 0) -> None:
-        """Remove a connection's waiters for any of the objects, or all its waiters if none is given.
+    def leave(self, origin: _Origin, now: float, lot: int | None = None, ticket: int = 0) -> None:
+        """Remove the waiter with this lot, or all of a connection's.  It claims to have earned ``ticket``."""
+        self._remove(self._of(origin, lot), now, ticket)
 
-        ``next_time`` is the logical time that follows the update which the connection has just made, if any.
-        """
-        own = [one for one in self._waiters if one.origin == origin]
-        self._remove([one for one in own if not objects or any(obj in objects for obj in one.objects)], now, next_time)
+    def served(self, origin: _Origin, objects: tuple[int, ...], now: float, ticket: int = 0) -> None:
+        """Remove the waiter whose update has run.  If that made a version, ``ticket`` follows its logical time."""
+        front = [self.fronts[obj] for obj in objects if obj in self.fronts]
+        own = [one for one in self._of(origin) if one in front or all(obj in objects for obj in one.objects)]
+        self._remove(own, now, ticket, is_earned=ticket > 0)
 
     def dismiss(self, objects: Container[int], now: float) -> None:
         """Answer the waiters for any of the objects at once, without a place."""
@@ -103,33 +110,31 @@ class ContentionQueue(Generic[_Origin]):
     def tick(self, now: float) -> None:
         """Remove the waiters whose clients have used up their time at the front."""
         self._charge(now)
-        overdue = [one for obj, one in self.fronts.items() if self._held_s[obj, one.client] > one.hold_s]
+        overdue = [one for obj, one in self.fronts.items() if self._held_s.get((obj, one.client), 0.0) > one.hold_s]
         self._remove(list(dict.fromkeys(overdue)), now)
 
-    def _remove(self, waiters: list[Waiter[_Origin]], now: float, next_time: int = 0) -> None:
-        if not waiters:
-            return
-        self._charge(now)
-        for waiter in waiters:
-            self._drop(waiter)
-            for obj in waiter.objects:
-                if self._held_s.pop((obj, waiter.client), None) is not None:
-                    self._send_back(waiter.client, obj, next_time)
-        self._call(now)
+    def _remove(self, waiters: list[Waiter[_Origin]], now: float, ticket: int = 0, is_earned: bool = False) -> None:
+        if waiters:
+            self._charge(now)
+            for waiter in waiters:
+                self._drop(waiter, waiter.objects, ticket, is_earned)
+            self._call()
 
-    def _drop(self, waiter: Waiter[_Origin]) -> None:
+    def _drop(self, waiter: Waiter[_Origin], objects: Iterable[int], ticket: int = 0, is_earned: bool = False) -> None:
         self._waiters.remove(waiter)
         self._places[waiter.client] -= 1
+        for obj in objects:
+            if self._held_s.pop((obj, waiter.client), None) is not None:
+                self._send_back(waiter.client, obj, ticket, is_earned)
 
-    def _send_back(self, client: int, obj: int, next_time: int) -> None:
+    def _send_back(self, client: int, obj: int, ticket: int, is_earned: bool) -> None:
         """Put a client that has been at the front behind the other clients that wait for the object.
 
-        An update's logical time is the same at all replicas, and above all honest tickets.  The other way depends on
-        who has arrived here so far, so replicas may disagree.
+        A ticket that an update has earned does that among correct clients, and is the same at all replicas.
         """
         waiting = [one for one in self._waiters if obj in one.objects]
-        floor = next_time or 1 + max([one.rank[0] for one in waiting if one.client != client], default=0)
-        self._floors.put((obj, client), floor)
+        others = [] if is_earned else [one.rank[0] + 1 for one in waiting if one.client != client]
+        self._floors.put((obj, client), max([ticket, *others]))
         for waiter in waiting:
             waiter.passed += 1
             if waiter.client == client:
@@ -145,10 +150,8 @@ class ContentionQueue(Generic[_Origin]):
             self._held_s[obj, waiter.client] = self._held_s.get((obj, waiter.client), 0.0) + now - self._charged
         self._charged = now
 
-    def _call(self, now: float) -> None:
+    def _call(self) -> None:
         """Give each object to its first waiter that can have all its objects, even if another was called before."""
-        if now != self._charged:
-            self._charge(now)
         self._waiters.sort(key=_rank)
         fronts: dict[int, Waiter[_Origin]] = {}
         for waiter in self._waiters:
@@ -161,4 +164,4 @@ class ContentionQueue(Generic[_Origin]):
                     self._held_s.setdefault((obj, waiter.client), 0.0)
                 if self.fronts.get(waiter.objects[0]) is not waiter:
                     self.to_call.append(waiter)
-        self.fronts = fronts
+        self.fronts, self._awaited = fronts, {obj for waiter in self._waiters for obj in waiter.objects}

@@ -314,7 +314,7 @@ class Replica:
             elif isinstance(message, Update):
                 outcome = self._update(origin, message, payload, now, wall_ns)
                 if self._queue.fronts and message.request.operation and outcome and outcome.status <= Status.ANSWERED:
-                    self._queue.leave(origin, tuple([view.obj for view in message.request.views]), now)
+                    self._queue.served(origin, tuple([view.obj for view in message.request.views]), now)
                 reply = None if outcome is None else outcome.pack(number)
             elif isinstance(message, Adopt):
                 outcome = self._adopt(origin, message, payload, now, wall_ns)
@@ -356,8 +356,8 @@ class Replica:
         """Give the sender a place in the queue, unless turns are in force or clients may not know the queue."""
         rights = self._rights_of(origin)
         waiter = Waiter(origin, 0 if origin.is_server else origin.principal, number, message)
-        if not message.ticket:
-            self._queue.leave(origin, message.objects, now)
+        if not message.hold_ms:
+            self._queue.leave(origin, now, message.lot, message.ticket)
         elif rights is None or not self._has_queue(message.objects):
             self._queue.to_call.append(waiter)
         else:
@@ -383,7 +383,7 @@ class Replica:
 
     def disconnected(self, origin: Origin, now: float) -> None:
         """Remove a closed connection from the queue.  The next waiters are called by the next step or tick."""
-        self._queue.leave(origin, (), now)
+        self._queue.leave(origin, now)
 
     def _rights_of(self, origin: Origin) -> Rights | None:
         """Return the sender's rights, or None for a server or a client that is not in the cluster file."""
@@ -579,7 +579,7 @@ class Replica:
             put_off = self._turn_enforcer.put_off(request.client, candidate.objects, now, wall_ns)
             if put_off is not None:
                 return put_off
-        if self._queue.fronts and (held := self._queue.holder_against(origin, candidate.objects)):
+        if self._queue.fronts and (held := self._queue.barring(origin, candidate.objects)):
             return UpdateReply(Status.BUSY, answer=QUEUE_UP + b"%d" % (self.store.history(held).latest.lt.time + 1))
         culled = self._invalid(request, message.column, wall_ns)
         if culled:
@@ -688,7 +688,7 @@ class Replica:
         if volume and not self.growth.admits(origin.principal, candidate, own, views, wall_ns):
             return UpdateReply(Status.BUSY)
         if self._queue.fronts:
-            self._queue.leave(origin, candidate.objects, now, candidate.lt.time + 1)
+            self._queue.served(origin, candidate.objects, now, candidate.lt.time + 1)
         redo: list[Redo] = [*views.values()]
         return self._accept(made, own, redo, run.answer, home=candidate.objects.index(operation.home))
 
