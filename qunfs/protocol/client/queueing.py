@@ -11,8 +11,8 @@ from qunfs.protocol.model.messages import Enqueue, QueryItem, QueryReply
 from qunfs.protocol.model.protocol_numbers import QUEUES
 from qunfs.protocol.model.quorum import servers_of
 
-_HOLD_TRIPS: Final = 10
-_HOLD_MIN_S: Final = 0.1
+_HOLD_TRIPS: Final = 20
+_HOLD_MIN_S: Final = 0.15
 """The time at the front that a client asks for, in round trips and at least.  A repair takes four round trips."""
 _WAIT_TRIPS: Final = 1000
 _WAIT_MIN_S: Final = 4.0
@@ -54,10 +54,10 @@ class Place:
             self._suspend(failed.candidate.objects)
             return False
         if told or (has_raced and failed.contended and not self._is_suspended):
-            self._ticket = self._ticket or told
-            # Replicas that accepted an update have sent this client back.  The same ticket keeps the others in step.
-            if failed.agreed and failed.name == "METHOD":
-                self._ticket = failed.candidate.lt.time + 1
+            # Some replicas may have sent this client back.  If the others kept it first, they would stay out of step.
+            if self.called_by and (told or failed.agreed):
+                self.leave()
+            self._ticket = told or self._ticket
             return True
         return False
 
