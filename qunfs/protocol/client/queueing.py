@@ -56,8 +56,9 @@ class Place:
         if told or (has_raced and failed.contended and not self._is_suspended):
             # Some replicas may have sent this client back.  If the others kept it first, they would stay out of step.
             if self.called_by and (told or failed.agreed):
+                self._ticket = 1 + max([self._ticket, told, *[self._next_time(obj) for obj in self._objects]])
                 self.leave()
-            self._ticket = told or self._ticket
+            self._ticket = self._ticket or told
             return True
         return False
 
@@ -71,7 +72,7 @@ class Place:
 
     def wait(self, objects: tuple[int, ...]) -> Running:
         """Wait until a quorum has called this operation and sent the objects' histories.  Return whether it has."""
-        context, before = self._context, self._next_time()
+        context, before = self._context, self._next_time(self._home)
         self._objects, self._joined, self._waits = objects, self._joined or context.now(), self._waits + 1
         self._ticket, self._lot = self._ticket or before, self._lot or 1 + int(context.uniform() * (1 << 32))
         context.counters["waits in queue"] += 1
@@ -87,12 +88,12 @@ class Place:
                 ask_for_turns(context, objects)
             return False
         self.called_by, self._passed = phase.replied, self._passed + passed
-        self._note_crowd(self._next_time() > before)
+        self._note_crowd(self._next_time(self._home) > before)
         return True
 
-    def _next_time(self) -> int:
-        """Return the logical time of the next update of the home object, by the cached histories."""
-        times = [(held.history.latest.lt.time, held.servers) for held in self._context.cache.of(self._home)]
+    def _next_time(self, obj: int) -> int:
+        """Return the logical time of the next update of an object, by the cached histories."""
+        times = [(held.history.latest.lt.time, held.servers) for held in self._context.cache.of(obj)]
         return credible(self._context.quorums, times) + 1
 
     def _note_crowd(self, has_changed: bool) -> None:
@@ -105,11 +106,6 @@ class Place:
         else:
             crowded.discard(self._home)
 
-    def misses(self, obj: int) -> bool:
-        """Return whether a preferred server of an object has not called, or some server is suspected of lying."""
-        trust = self._context.trust
-        return bool(trust.preference(obj).view & ~self.called_by or trust.suspicion)
-
     def finish(self, done: UpdateRound | None = None) -> None:
         """Leave the queue after a success, and ask for turns if rivals keep wasting this client's time."""
         if self.called_by:
@@ -117,7 +113,8 @@ class Place:
                 lost(self._context, self._objects, _REPAIR_STEPS)
             self._count_delay()
         self.leave(done)
-        self._joined, self._passed, self._waits, self.has_repaired = 0.0, 0, 0, False
+        self._joined, self.has_repaired = 0.0, False
+        self._ticket = self._passed = self._waits = 0
 
     def _count_delay(self) -> None:
         """Add up the time lost.  No replica can, because a rival may hold up each of them at another moment."""

@@ -46,12 +46,12 @@ def repair(
                 _forget_histories(context, wanted)
             need = aim = everything  # If the tombstone is another object's, the wanted objects no longer need it.
             met_tombstone = False
-        may_skip_read = progress.has_current_histories()
+        may_skip_read, is_first = progress.has_current_histories(), place is not None and place.called_by != 0
         # Pause before the read, not after it, so that a plan is never built on stale histories.
         if progress.is_held_up() and not progress.copies_at_once(need, aim):
             context.trust.reconsider(in_vain=not progress.contended)
             pause = progress.pause()
-            if pause is not None and not (place is not None and place.called_by and progress.may_hurry()):
+            if pause is not None and not (is_first and progress.may_hurry()):
                 yield pause
             # Claim this client's time slice on all the objects.  A step on only some of them would not keep other
             # clients off the rest.
@@ -59,7 +59,7 @@ def repair(
                 take_turn(context, need)
         progress.forget_outcome()
         plan = progress.plan(need, aim, 0) if may_skip_read else Stuck()
-        everyone = progress.asks_everyone()
+        everyone = progress.asks_everyone() or is_first
         read: JointRead | None = None
         if not _copies(plan):  # A COPY needs no read, since the replies to the barrier have all its histories.
             read = JointRead(context, need, tuple(sorted(aim)), home, everyone)
@@ -89,9 +89,9 @@ def repair(
             outcome, phase = yield from adopt(context, plan, home, everyone)
         else:
             outcome, phase = yield from send(context, plan.prepared, home, everyone)
-            if place is not None and place.called_by:
+            if place is not None and is_first:
                 place.has_repaired = True
-        queues = not outcome.done and place is not None and place.is_needed(phase, not place.called_by)
+        queues = not outcome.done and place is not None and place.is_needed(phase, not is_first)
         progress.note_outcome(outcome.done, phase, frozenset() if queues else need)
         if context.planner.method_views(wanted, frozenset()) is not None:
             return NONE_GONE

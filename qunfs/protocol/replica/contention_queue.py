@@ -32,12 +32,22 @@ class Waiter(Generic[_Origin]):
         self.rank = (request.ticket, request.ticket, request.lot, client)
         self.hold_s = 0.0
         """The time that it may spend at the front, or 0 if it has no place and is answered like any read."""
+        self.time = 0
+        """The latest logical time of its objects when it was called."""
         self.passed = 0
         """Number of waiters that have left the front while this one waited."""
 
 
 def _hold_max_s(rights: Rights) -> float:
     return HOLD_MAX_S if rights.read_write and not rights.volume else LIMITED_HOLD_MAX_S
+
+
+def _after(waiter: Waiter[_Origin]) -> int:
+    """Return the next ticket of a waiter that leaves the front without an update.
+
+    It must not depend on who waits at this replica.  Replicas would then disagree, which makes more waiters fail.
+    """
+    return max(waiter.rank[0], waiter.time + 1) + 1
 
 
 def _rank(waiter: Waiter[_Origin]) -> tuple[int, int, int, int]:
@@ -82,12 +92,9 @@ class ContentionQueue(Generic[_Origin]):
     def _is_full(self, client: int) -> bool:
         return self._places[client] >= PLACES_MAX
 
-    def barring(self, origin: _Origin, objects: Iterable[int]) -> int:
-        """Return one of the objects that has waiters, and for which this connection has not been called, or 0."""
-        for obj in objects:
-            if obj in self._awaited and (obj not in self.fronts or self.fronts[obj].origin != origin):
-                return obj
-        return 0
+    def bars(self, origin: _Origin, obj: int) -> bool:
+        """Return whether an object has waiters, and this connection has not been called for it."""
+        return obj in self._awaited and (obj not in self.fronts or self.fronts[obj].origin != origin)
 
     def leave(self, origin: _Origin, now: float, lot: int | None = None, ticket: int = 0) -> None:
         """Remove the waiter with this lot, or all of a connection's.  It claims to have earned ``ticket``."""
@@ -125,20 +132,16 @@ class ContentionQueue(Generic[_Origin]):
         self._places[waiter.client] -= 1
         for obj in objects:
             if self._held_s.pop((obj, waiter.client), None) is not None:
-                self._send_back(waiter.client, obj, ticket, is_earned)
+                self._send_back(waiter.client, obj, ticket if is_earned else max(ticket, _after(waiter)))
 
-    def _send_back(self, client: int, obj: int, ticket: int, is_earned: bool) -> None:
-        """Put a client that has been at the front behind the other clients that wait for the object.
-
-        A ticket that an update has earned does that among correct clients, and is the same at all replicas.
-        """
-        waiting = [one for one in self._waiters if obj in one.objects]
-        others = [] if is_earned else [one.rank[0] + 1 for one in waiting if one.client != client]
-        self._floors.put((obj, client), max([ticket, *others]))
-        for waiter in waiting:
-            waiter.passed += 1
-            if waiter.client == client:
-                self._rerank(waiter)
+    def _send_back(self, client: int, obj: int, floor: int) -> None:
+        """Raise all tickets of a client that has been at the front, so that it is behind the clients that wait."""
+        self._floors.put((obj, client), floor)
+        for waiter in self._waiters:
+            if obj in waiter.objects:
+                waiter.passed += 1
+                if waiter.client == client:
+                    self._rerank(waiter)
 
     def _rerank(self, waiter: Waiter[_Origin]) -> None:
         floor = max([self._floors.get((obj, waiter.client)) or 0 for obj in waiter.objects])

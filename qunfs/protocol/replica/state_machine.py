@@ -373,6 +373,7 @@ class Replica:
         for waiter in called:
             item = QueryItem(waiter.objects, (b"",) * len(waiter.objects), want_auth=True)
             try:
+                waiter.time = max([self.store.history(obj).latest.lt.time for obj in waiter.objects])
                 parts = self._reader.answer((item,), None, self.limits.reply_bytes_max, waiter.client, now)
                 parts.set_answer(b"%d" % waiter.passed if waiter.hold_s else b"")
                 reply = parts.pack(waiter.number)
@@ -579,8 +580,8 @@ class Replica:
             put_off = self._turn_enforcer.put_off(request.client, candidate.objects, now, wall_ns)
             if put_off is not None:
                 return put_off
-        if self._queue.fronts and (held := self._queue.barring(origin, candidate.objects)):
-            return UpdateReply(Status.BUSY, answer=QUEUE_UP + b"%d" % (self.store.history(held).latest.lt.time + 1))
+        if self._queue.fronts and (ticket := self._ticket_for(origin, candidate, own)):
+            return UpdateReply(Status.BUSY, answer=QUEUE_UP + b"%d" % ticket)
         culled = self._invalid(request, message.column, wall_ns)
         if culled:
             self.counters["culled"] += 1
@@ -590,6 +591,17 @@ class Replica:
         if request.operation is None:
             return self._repair(request, made, own, origin, payload, now, wall_ns)
         return self._method(request, request.operation, made, own, origin, payload, now, wall_ns)
+
+    def _ticket_for(self, origin: Origin, candidate: Candidate, own: list[ReplicaHistory]) -> int:
+        """Return a ticket if the sender must wait in the queue first, or else 0.
+
+        If the request builds on a later record than this replica has, its queue is behind too, and bars nobody.
+        """
+        for place, obj in enumerate(candidate.objects):
+            latest = own[place].latest.lt
+            if self._queue.bars(origin, obj) and candidate.conditioned_on(obj) <= latest:
+                return latest.time + 1
+        return 0
 
     def _admit(self, origin: Origin, request: Request, now: float, wall_ns: int) -> UpdateReply | None:
         """Apply admission control to an update.  Return the refusal, or None if it is admitted."""
