@@ -5,7 +5,6 @@ from typing import Final
 from qunfs.protocol.client.contention import ask_for_turns, broadcast, lost
 from qunfs.protocol.client.context import ClientContext, Running
 from qunfs.protocol.client.history_read import Reading
-from qunfs.protocol.client.quorum_rpc import RESEND_MAX_S
 from qunfs.protocol.client.update_round import UpdateRound, credible
 from qunfs.protocol.model.messages import Enqueue, QueryItem, QueryReply
 from qunfs.protocol.model.protocol_numbers import QUEUES
@@ -76,10 +75,8 @@ class Place:
         self._objects, self._joined, self._waits = objects, self._joined or context.now(), self._waits + 1
         self._ticket, self._lot = self._ticket or before, self._lot or 1 + int(context.uniform() * (1 << 32))
         context.counters["waits in queue"] += 1
-        trip_s = context.rpc.round_trip_s()
-        hold_ms = int(1000 * max(_HOLD_MIN_S, _HOLD_TRIPS * trip_s))
+        hold_ms = int(1000 * max(_HOLD_MIN_S, _HOLD_TRIPS * context.rpc.round_trip_s()))
         phase = _Call(context, Enqueue(objects, self._ticket, self._lot, hold_ms))
-        phase.held_s = min(_WAIT_MAX_S, max(_WAIT_MIN_S, _WAIT_TRIPS * trip_s))
         is_answered = self._waits <= _WAITS_MAX and (yield phase)
         passed = phase.passed() if is_answered else -1
         if passed < 0:
@@ -131,7 +128,7 @@ class Place:
         if self._objects:
             gone, ticket = (0, 0) if done is None else (done.agreed, done.candidate.lt.time + 1)
             broadcast(self._context, Enqueue(self._objects, ticket, self._lot, 0), gone)
-        self._objects, self.called_by = (), 0
+        self._objects, self.called_by, self._lot = (), 0, 0
 
 
 class _Call(Reading):
@@ -142,7 +139,8 @@ class _Call(Reading):
     def __init__(self, context: ClientContext, request: Enqueue) -> None:
         super().__init__("QUEUE", range(context.quorums.n), context.cache, (request.objects,), True, everyone=True)
         self._context, self._request = context, request
-        self.resend_wait = RESEND_MAX_S
+        self.held_s = min(_WAIT_MAX_S, max(_WAIT_MIN_S, _WAIT_TRIPS * context.rpc.round_trip_s()))
+        self.resend_wait = self.held_s / 2
 
     def items(self, _claims: tuple[bytes, ...], _chosen: bool) -> tuple[QueryItem, ...]:
         return ()
