@@ -82,6 +82,7 @@ class Place:
         if passed < 0:
             self._suspend(objects)
             if not is_answered:
+                self._waits = 0
                 ask_for_turns(context, objects)
             return False
         self.called_by, self._passed = phase.replied, self._passed + passed
