@@ -20,13 +20,20 @@ _WAIT_MAX_S: Final = 20.0
 _WAITS_MAX: Final = 8
 """Number of times that one operation joins the queue before it asks for turns."""
 _FAIR_TRIPS: Final = 3
-"""Round trips that an operation may take for each waiter that is served before it, and for itself.  One is usual."""
+"""Round trips that an operation may take for each waiter that is served before it.  One is usual."""
+_LAST_CALL_HOLDS: Final = 3
+"""How long a client waits for the last b calls of a quorum, in multiples of its time at the front."""
 _DELAY_MAX_S: Final = 1.0
 """Time lost beyond that after which a client asks for turns.  One wait counts for less than half, as servers stall."""
 _REPAIR_STEPS: Final = 4
 """Number of failed steps that a repair at the front counts for.  Correct clients leave nothing to repair."""
 _COUNT_DIGITS: Final = 6
 _OBJECTS_KEPT: Final = 4_096
+
+
+def _fair_trips(passed: int) -> int:
+    """Return the round trips that an operation may take.  A rival can waste as many without causing turns."""
+    return _FAIR_TRIPS * max(1, passed) + 1
 
 
 class Place:
@@ -57,7 +64,8 @@ class Place:
             if self.called_by and (told or failed.agreed):
                 self._ticket = 1 + max([self._ticket, told, *[self._next_time(obj) for obj in self._objects]])
                 self.leave()
-            self._ticket = self._ticket or told
+            if told:
+                self._ticket, self._joined = self._ticket or told, self._joined or failed.began
             return True
         return False
 
@@ -70,14 +78,17 @@ class Place:
             self._context.losses.pop(obj, None)
 
     def wait(self, objects: tuple[int, ...]) -> Running:
-        """Wait until a quorum has called this operation and sent the objects' histories.  Return whether it has."""
+        """Wait until the servers have called this operation and sent the objects' histories.  Return whether so."""
         context, before = self._context, self._next_time(self._home)
         self._objects, self._joined, self._waits = objects, self._joined or context.now(), self._waits + 1
         self._ticket, self._lot = self._ticket or before, self._lot or 1 + int(context.uniform() * (1 << 32))
         context.counters["waits in queue"] += 1
         hold_ms = int(1000 * max(_HOLD_MIN_S, _HOLD_TRIPS * context.rpc.round_trip_s()))
         phase = _Call(context, Enqueue(objects, self._ticket, self._lot, hold_ms))
-        is_answered = self._waits <= _WAITS_MAX and (yield phase)
+        if self._waits <= _WAITS_MAX:
+            yield phase
+            phase.note_new()
+        is_answered = phase.is_nearly_complete()
         passed = phase.passed() if is_answered else -1
         if passed < 0:
             self._suspend(objects)
@@ -117,7 +128,7 @@ class Place:
     def _count_delay(self) -> None:
         """Add up the time lost.  No replica can, because a rival may hold up each of them at another moment."""
         context, delays = self._context, self._context.delays
-        lost_s = context.now() - self._joined - _FAIR_TRIPS * (self._passed + 1) * context.rpc.round_trip_s()
+        lost_s = context.now() - self._joined - _fair_trips(self._passed) * context.rpc.round_trip_s()
         delay_s = delays.pop(self._home, 0.0) + min(lost_s, 0.45 * _DELAY_MAX_S * self._waits)
         if delay_s > _DELAY_MAX_S:
             ask_for_turns(context, self._objects)
@@ -148,6 +159,16 @@ class _Call(Reading):
 
     def message(self, _server: int) -> bytes:
         return self._request.pack(self.number)
+
+    def is_nearly_complete(self) -> bool:
+        """Return whether at most b calls of a quorum are missing."""
+        return self.replies >= self._context.quorums.q - self._context.quorums.b
+
+    def shorten_hold(self, now: float) -> None:
+        """Do not wait long for the last calls: a liar may never call, and a rival stays first at a lagging server."""
+        if self.is_nearly_complete():
+            self.held_s = min(self.held_s, now - self.began + _LAST_CALL_HOLDS * self._request.hold_ms / 1000)
+            self.probe_at = self.began + self.held_s
 
     def judge(self, final: bool) -> bool | None:
         """Return True once the objects are ready for an update, or a quorum has called and no more is expected soon."""

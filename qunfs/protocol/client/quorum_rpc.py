@@ -112,6 +112,9 @@ class Phase(metaclass=ABCMeta):
         self.usual_s = 0.0
         """Typical reply time in this phase, against which slow servers are measured."""
 
+    def shorten_hold(self, now: float) -> None:  # noqa: B027 - only phases with ``held_s`` need it
+        """Lower ``held_s`` and ``probe_at`` after a reply, if the remaining ones should now follow soon."""
+
     @abstractmethod
     def message(self, server: int) -> bytes:
         """Return the request to send to a server."""
@@ -456,7 +459,9 @@ class QuorumRpc:
             return
         replies = phase.replies
         phase.take_untrusted(server, payload, self._quorums.n)
-        if phase.replies > replies and not phase.is_for_one and not phase.held_s:
+        if phase.held_s:
+            phase.shorten_hold(now)
+        elif phase.replies > replies and not phase.is_for_one:
             self._record_reply_time(phase, server, now - asked_at, now)
         if phase.replies >= phase.sufficient or phase.replies >= len(phase.asked):
             self._judge(phase, now)

@@ -18,8 +18,10 @@ HOLD_MAX_S: Final = 0.5
 """Longest time at the front for a client that may write anywhere."""
 LIMITED_HOLD_MAX_S: Final = 0.15
 """The same for a read-only or confined client.  One request during turns holds an object for as long."""
-PLACES_MAX: Final = 512
-"""Maximum number of waiters of one client."""
+PLACES_MAX: Final = 1_024
+"""Maximum number of places of one client.  A waiter takes one for each object, and each message may visit them all."""
+CALLS_MAX: Final = 8
+"""Maximum number of replies to one request.  A rival could otherwise flood a waiter by stepping in and out."""
 _FLOORS_KEPT: Final = 8_192
 
 
@@ -34,8 +36,14 @@ class Waiter(Generic[_Origin]):
         """The time that it may spend at the front, or 0 if it has no place and is answered like any read."""
         self.time = 0
         """The latest logical time of its objects when it was called."""
+        self.calls = 0
+        """Number of times that it has come to the front."""
         self.passed = 0
-        """Number of waiters that have left the front while this one waited."""
+        """Number of waiters ahead of this one whose updates have run while it waited."""
+
+    def is_due_a_reply(self) -> bool:
+        """Return whether the latest call is still to be sent."""
+        return self.calls <= CALLS_MAX
 
 
 def _hold_max_s(rights: Rights) -> float:
@@ -48,6 +56,11 @@ def _after(waiter: Waiter[_Origin]) -> int:
     It must not depend on who waits at this replica.  Replicas would then disagree, which makes more waiters fail.
     """
     return max(waiter.rank[0], waiter.time + 1) + 1
+
+
+def _was_called(waiter: Waiter[_Origin]) -> bool:
+    """Return whether a waiter's leaving ends its client's time at the front.  Only then is its ``time`` known."""
+    return waiter.calls > 0
 
 
 def _rank(waiter: Waiter[_Origin]) -> tuple[int, int, int, int]:
@@ -63,7 +76,6 @@ class ContentionQueue(Generic[_Origin]):
         self.to_call: list[Waiter[_Origin]] = []
         """Waiters that are due their reply.  The replica drains this list."""
         self._waiters: list[Waiter[_Origin]] = []
-        self._awaited: set[int] = set()
         self._places: Counter[int] = Counter()
         self._floors: Recent[tuple[int, int], int] = Recent(_FLOORS_KEPT)
         """Map from (object, client) to the lowest ticket that counts for the client, since it was last at the front."""
@@ -73,15 +85,17 @@ class ContentionQueue(Generic[_Origin]):
 
     def join(self, waiter: Waiter[_Origin], rights: Rights, now: float) -> None:
         """Add a waiter, in place of an earlier request for the same operation."""
+        if not self._has_room(waiter):
+            self.leave(waiter.origin, now, waiter.request.lot)
+            self.to_call.append(waiter)
+            return
         self._charge(now)
         for old in self._of(waiter.origin, waiter.request.lot):
             waiter.passed = old.passed if old.number == waiter.number else 0
+            waiter.calls, waiter.time = min(old.calls, 1), old.time
             self._drop(old, [obj for obj in old.objects if obj not in waiter.objects])
-        if self._is_full(waiter.client):
-            self.to_call.append(waiter)
-            return
         waiter.hold_s = min(waiter.request.hold_ms / 1000, _hold_max_s(rights))
-        self._places[waiter.client] += 1
+        self._places[waiter.client] += len(waiter.objects)
         self._waiters.append(waiter)
         self._rerank(waiter)
         self._call()
@@ -89,12 +103,12 @@ class ContentionQueue(Generic[_Origin]):
     def _of(self, origin: _Origin, lot: int | None = None) -> list[Waiter[_Origin]]:
         return [one for one in self._waiters if (lot is None or one.request.lot == lot) and one.origin == origin]
 
-    def _is_full(self, client: int) -> bool:
-        return self._places[client] >= PLACES_MAX
+    def _has_room(self, waiter: Waiter[_Origin]) -> bool:
+        return self._places[waiter.client] + len(waiter.objects) <= PLACES_MAX
 
     def bars(self, origin: _Origin, obj: int) -> bool:
-        """Return whether an object has waiters, and this connection has not been called for it."""
-        return obj in self._awaited and (obj not in self.fronts or self.fronts[obj].origin != origin)
+        """Return whether another connection is at the front for an object."""
+        return obj in self.fronts and self.fronts[obj].origin != origin
 
     def leave(self, origin: _Origin, now: float, lot: int | None = None, ticket: int = 0) -> None:
         """Remove the waiter with this lot, or all of a connection's.  It claims to have earned ``ticket``."""
@@ -104,7 +118,16 @@ class ContentionQueue(Generic[_Origin]):
         """Remove the waiter whose update has run.  If that made a version, ``ticket`` follows its logical time."""
         front = [self.fronts[obj] for obj in objects if obj in self.fronts]
         own = [one for one in self._of(origin) if one in front or all(obj in objects for obj in one.objects)]
+        for waiter in own:
+            self._count_passing(waiter)
         self._remove(own, now, ticket, is_earned=ticket > 0)
+
+    def _count_passing(self, served: Waiter[_Origin]) -> None:
+        """Count an update for the waiters that it has held up.  Nothing else may count, as clients excuse the delay."""
+        for obj in served.objects:
+            for waiter in self._waiters if self.fronts.get(obj) is served else []:
+                if obj in waiter.objects and waiter.rank > served.rank:
+                    waiter.passed += 1
 
     def dismiss(self, objects: Container[int], now: float) -> None:
         """Answer the waiters for any of the objects at once, without a place."""
@@ -129,7 +152,9 @@ class ContentionQueue(Generic[_Origin]):
 
     def _drop(self, waiter: Waiter[_Origin], objects: Iterable[int], ticket: int = 0, is_earned: bool = False) -> None:
         self._waiters.remove(waiter)
-        self._places[waiter.client] -= 1
+        self._places[waiter.client] -= len(waiter.objects)
+        if not is_earned and not _was_called(waiter):
+            return
         for obj in objects:
             if self._held_s.pop((obj, waiter.client), None) is not None:
                 self._send_back(waiter.client, obj, ticket if is_earned else max(ticket, _after(waiter)))
@@ -138,10 +163,8 @@ class ContentionQueue(Generic[_Origin]):
         """Raise all tickets of a client that has been at the front, so that it is behind the clients that wait."""
         self._floors.put((obj, client), floor)
         for waiter in self._waiters:
-            if obj in waiter.objects:
-                waiter.passed += 1
-                if waiter.client == client:
-                    self._rerank(waiter)
+            if waiter.client == client and obj in waiter.objects:
+                self._rerank(waiter)
 
     def _rerank(self, waiter: Waiter[_Origin]) -> None:
         floor = max([self._floors.get((obj, waiter.client)) or 0 for obj in waiter.objects])
@@ -166,5 +189,6 @@ class ContentionQueue(Generic[_Origin]):
                     fronts[obj] = waiter
                     self._held_s.setdefault((obj, waiter.client), 0.0)
                 if self.fronts.get(waiter.objects[0]) is not waiter:
+                    waiter.calls += 1
                     self.to_call.append(waiter)
-        self.fronts, self._awaited = fronts, {obj for waiter in self._waiters for obj in waiter.objects}
+        self.fronts = fronts

@@ -374,6 +374,8 @@ class Replica:
             item = QueryItem(waiter.objects, (b"",) * len(waiter.objects), want_auth=True)
             try:
                 waiter.time = max([self.store.history(obj).latest.lt.time for obj in waiter.objects])
+                if not waiter.is_due_a_reply():
+                    continue
                 parts = self._reader.answer((item,), None, self.limits.reply_bytes_max, waiter.client, now)
                 parts.set_answer(b"%d" % waiter.passed if waiter.hold_s else b"")
                 reply = parts.pack(waiter.number)
