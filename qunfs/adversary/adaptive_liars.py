@@ -10,7 +10,19 @@ from typing import Any, Final
 from qunfs.adversary.lies import Objects, damaged, under_a_barrier, with_histories
 from qunfs.adversary.lying import REMEMBERED_MAX, LyingReplica
 from qunfs.protocol.model.authenticator import MAC_BYTES
-from qunfs.protocol.model.messages import Culled, Reply, Shown, Status, ToServer, Update, UpdateReply
+from qunfs.protocol.model.messages import (
+    QUEUE_UP,
+    Culled,
+    Enqueue,
+    QueryReply,
+    Reply,
+    Shown,
+    Status,
+    ToServer,
+    Update,
+    UpdateReply,
+)
+from qunfs.protocol.replica.state_machine import Origin
 
 AHEAD: Final = 1000
 """Logical time by which a forged barrier exceeds the newest timestamp seen: more than a few real retries add."""
@@ -136,10 +148,32 @@ class AlternatingTactics(AdaptiveLiar):
         return turns[self.rounds % len(turns)](reply, objects)
 
 
+class EarlyCalls(AdaptiveLiar):
+    """A replica that sends every update to the queue with a false ticket, and calls every waiter at once."""
+
+    def _has_queue(self, objects: tuple[int, ...]) -> bool:
+        return not self._lying and super()._has_queue(objects)
+
+    def attack(self, reply: Reply, objects: Objects) -> Reply:  # noqa: ARG002 - as the others
+        if isinstance(reply, QueryReply):  # A call claims that many waiters were served first.
+            return QueryReply(tuple([one._replace(answer=one.answer or b"9" * 30) for one in reply.results]))
+        return UpdateReply(Status.BUSY, answer=QUEUE_UP + b"9" * 30) if isinstance(reply, UpdateReply) else reply
+
+
+class NoCalls(EarlyCalls):
+    """A replica that sends every update to the queue with a false ticket, and never calls a waiter."""
+
+    def _enqueue(self, origin: Origin, number: int, message: Enqueue, now: float) -> None:
+        if not self._lying:
+            super()._enqueue(origin, number, message, now)
+
+
 KINDS: Final[Mapping[str, type[AdaptiveLiar]]] = {
     "newer-barriers": NewerBarriers,
     "frames": FalseAccuser,
     "two-faced": TwoFaced,
     "withholds": Withholds,
     "fickle": AlternatingTactics,
+    "early-calls": EarlyCalls,
+    "no-calls": NoCalls,
 }

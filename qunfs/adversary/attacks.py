@@ -23,6 +23,7 @@ from qunfs.protocol.model.history import (
 )
 from qunfs.protocol.model.messages import (
     Adopt,
+    Enqueue,
     Query,
     QueryItem,
     QueryReply,
@@ -42,6 +43,7 @@ ITEMS: Final = 8
 """Number of queries in one message of a flood."""
 NOBODY: Final = Credentials(65534, 65534)
 _NUMBERS: Final = 1 << 32
+_HOLD_MS: Final = 60_000
 
 Out = tuple[int, bytes]
 """A destination server and the payload to send to it."""
@@ -235,6 +237,27 @@ class HalfUpdates(Attack):
         return self.request(Kind.METHOD, self.newest_view(), self.some())
 
 
+class ForgedTickets(Attack):
+    """Keep claiming the lowest ticket in the object's queue, and send no update."""
+
+    awaits_replies = False
+    rounds_per_s = 50.0
+
+    def round(self) -> list[Out]:
+        """Return a request for the front of the queue for every server."""
+        payload = Enqueue((self.target,), 0, 1, _HOLD_MS).pack(self.next_number())
+        return [(server, payload) for server in self.everybody()]
+
+
+class SteppingAside(ForgedTickets):
+    """Leave the front of the queue before the time there is up and join again, at one server after the other."""
+
+    def round(self) -> list[Out]:
+        """Return the messages that leave and join for the next server."""
+        number = self.next_number()
+        return [(number % self.quorums.n, Enqueue((self.target,), 0, 1, ms).pack(number)) for ms in (0, _HOLD_MS)]
+
+
 class Flood(Attack):
     """Base class of attacks that send to all servers without waiting, and ignore the replies."""
 
@@ -289,10 +312,12 @@ KINDS: Final[Mapping[str, type[Attack]]] = {
     "copies": UnfinishedCopies,
     "stale-methods": StaleMethods,
     "half-updates": HalfUpdates,
+    "forged-tickets": ForgedTickets,
+    "stepping-aside": SteppingAside,
     "tiny-frames": TinyFrames,
     "unknown-ids": UnknownIds,
     "parked-requests": ParkedRequests,
     "neighbours": HonestNeighbourLoad,
 }
-OF_READERS: Final[Sequence[str]] = ("barriers", "copies")
+OF_READERS: Final[Sequence[str]] = ("barriers", "copies", "forged-tickets", "stepping-aside")
 """Names of the attacks that a read-only client can also carry out."""

@@ -7,6 +7,7 @@ from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory, barrier
 from qunfs.protocol.model.messages import (
     Adopt,
+    Enqueue,
     Query,
     QueryReply,
     QueryResult,
@@ -31,7 +32,7 @@ def objects_of(message: ToServer) -> Objects:
         return (tuple(view.obj for view in message.request.views),)
     if isinstance(message, Adopt):
         return (message.record.objects,)
-    return ()
+    return (message.objects,) if isinstance(message, Enqueue) else ()
 
 
 # ---- values

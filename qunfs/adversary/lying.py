@@ -21,7 +21,7 @@ class LyingReplica(Replica):
 
     def step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
         """Handle a message correctly, then falsify the replies."""
-        if HEADER.unpack_from(payload)[0] in (Type.QUERY, Type.UPDATE, Type.ADOPT):
+        if HEADER.unpack_from(payload)[0] in (Type.QUERY, Type.UPDATE, Type.ADOPT, Type.ENQUEUE):
             number, message = parse_to_server_untrusted(payload, origin.principal)
             self.hear(message)
             if len(self._asked) < REMEMBERED_MAX:

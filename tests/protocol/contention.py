@@ -1,6 +1,7 @@
 """Clients that fight for an object over a simulated network, and replicas whose clocks are apart."""
 
 from collections.abc import Collection, Sequence
+from dataclasses import replace
 from random import Random
 from typing import Final
 
@@ -11,16 +12,20 @@ from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.classify import Request, RequestRefused, setup
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
     HEADER,
     AskTurns,
     ClockReply,
+    Enqueue,
     Status,
     Type,
     UpdateReply,
 )
 from qunfs.protocol.model.operation import Call, Credentials, Operation
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, threshold
+from qunfs.protocol.replica.contention_queue import HOLD_MAX_S, LIMITED_HOLD_MAX_S
 from qunfs.protocol.replica.state_machine import Origin, Send
 from tests.support.harness import Harness, Process
 
@@ -47,8 +52,12 @@ class ContentionHarness(Harness):
         quorums: QuorumSystem | None = None,
         liars: Collection[int] = (),
         seed: int = 1,
+        protocol: int = PROTOCOL,
     ) -> None:
-        super().__init__(quorums or threshold(1), REGISTRY, clients=range(1, 100))
+        super().__init__(quorums or threshold(1), REGISTRY, clients=range(1, 120))
+        self.limits = replace(DEFAULT_LIMITS, protocol=protocol)
+        for replica in self.replicas.values():
+            replica.limits = self.limits
         self.chance, self.round_trip, self.liars = Random(seed), round_trip, liars
         self.skews = dict(enumerate(clocks))
         self.exchanged = 0
@@ -106,10 +115,11 @@ class ContentionHarness(Harness):
 class Visitor(Process):
     """A correct client whose messages take as long as all others at a site."""
 
-    def __init__(self, site: ContentionHarness, number: int) -> None:
+    def __init__(self, site: ContentionHarness, number: int, link: int = 1) -> None:
         self.site, self.number = site, number
-        client = site.new_client(Identity(number, bytes((number,)) * 16), Random(number))
-        super().__init__(site, client, Origin(False, number, 1))
+        identity = Identity(number, bytes((number,)) * 15 + bytes((number ^ (link - 1),)))
+        client = site.new_client(identity, Random(number + 1000 * (link - 1)), limits=site.limits)
+        super().__init__(site, client, Origin(False, number, link))
 
     @property
     def reply_s(self) -> float:
@@ -122,8 +132,8 @@ class Visitor(Process):
 class Worker(Visitor):
     """A correct client that increments a counter again and again."""
 
-    def __init__(self, site: ContentionHarness, number: int, obj: int = FOUGHT_FOR) -> None:
-        super().__init__(site, number)
+    def __init__(self, site: ContentionHarness, number: int, obj: int = FOUGHT_FOR, link: int = 1) -> None:
+        super().__init__(site, number, link)
         self.obj, self.done, self.longest = obj, 0, 0.0
         self._since, self._due = 0.0, 0.0
         self._next()
@@ -134,9 +144,11 @@ class Worker(Visitor):
 
     def _next(self) -> None:
         self._since = self.now()
-        call = Call("counter.increment", ((self.obj, "counter"),), _NOTHING, _NOBODY, home=self.obj)
-        self.client.submit_update(call, self._since)
+        self.submit(self._since)
         self.go_on()
+
+    def submit(self, now: float) -> None:
+        self.client.submit_update(Call("counter.increment", ((self.obj, "counter"),), _NOTHING, _NOBODY, self.obj), now)
 
     def completed(self, done: Completion) -> None:
         super().completed(done)
@@ -163,6 +175,7 @@ class Rival:
         self.site, self.number, self.obj = site, RIVAL + number, obj
         self._act = getattr(self, strategy)
         self._sent = 0
+        self._due: dict[int, float] = {}
         site.clock.after(0.05 + 0.01 * site.chance.random(), self._go_on)
 
     # ---- strategies
@@ -201,7 +214,70 @@ class Rival:
         self._ask((FOUGHT_FOR, ELSEWHERE))
         self.barriers()
 
+    def forged_tickets(self) -> None:
+        """The lowest ticket, again and again."""
+        self._join(range(self.site.quorums.n))
+
+    def last_tickets(self) -> None:
+        """The highest ticket, which holds nobody up but makes everybody queue."""
+        self._join(range(self.site.quorums.n), ticket=(1 << 64) - 1)
+
+    def stepping_aside(self, hold_s: float = HOLD_MAX_S - 0.02, apart_s: float = 0.0) -> None:
+        """Leave the front just before the time there is up, and join again."""
+        for server in range(self.site.quorums.n):
+            if self._is_due(server, hold_s, server * apart_s):
+                self._join([server], leave=True)
+
+    def staggered(self) -> None:
+        """Step aside at each server at another time."""
+        self.stepping_aside(0.12, 0.02)
+
+    def read_only(self) -> None:
+        self.site.rights[self.number] = replace(self.site.rights[1], read_write=False)
+        self.stepping_aside(LIMITED_HOLD_MAX_S - 0.02)
+
+    def confined(self) -> None:
+        self.site.rights[self.number] = replace(self.site.rights[1], volume=ELSEWHERE)
+        self.stepping_aside(LIMITED_HOLD_MAX_S - 0.02)
+
+    def many_connections(self) -> None:
+        """Step aside on one of 30 connections after the other, most of which have not been called."""
+        self._sent += 1
+        self._join(range(self.site.quorums.n), leave=True, link=1 + self._sent % 30)
+
+    def just_in_time(self) -> None:
+        """Stay first, and step aside so soon after a waiter has come that it asks for no turns."""
+        if self._has_held_up(0.9):
+            self._join(range(self.site.quorums.n), leave=True)
+
+    def slow_updates(self) -> None:
+        """Stay first for as long as clients allow for an update, and then send one."""
+        if self._has_held_up(1.9):
+            self.methods()
+            self.site.clock.after(self.site.round_trip / 10, self.forged_tickets)
+
     # ---- means
+
+    def _is_due(self, key: int, every_s: float, first_s: float = 0.0) -> bool:
+        is_due = self.site.now >= self._due.setdefault(key, self.site.now + first_s)
+        self._due[key] += every_s * is_due
+        return is_due
+
+    def _has_held_up(self, trips: float) -> bool:
+        """Whether another client has waited behind this one for so many round trips.  It joins if it has no place."""
+        queue = self.site.replicas[1]._queue
+        if all(waiter.client != self.number for waiter in queue._waiters):
+            self.forged_tickets()
+        if len(queue._waiters) < 2 or queue.fronts[self.obj].client != self.number:
+            self._due.clear()
+            return False
+        return self._is_due(0, 1.0, (trips - 0.5) * self.site.round_trip)
+
+    def _join(self, to: Sequence[int], ticket: int = 0, leave: bool = False, link: int = 1) -> None:
+        for server in to:
+            for hold_ms in (0, 60_000) if leave else (60_000,):
+                payload = Enqueue((self.obj,), ticket, 1, hold_ms).pack(1)
+                self.site.carry_in(self.site.round_trip / 20, server, Origin(False, self.number, link), payload)
 
     def _go_on(self) -> None:
         self._act()

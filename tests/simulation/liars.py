@@ -13,9 +13,12 @@ from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.history import ReplicaHistory
 from qunfs.protocol.model.messages import (
+    QUEUE_UP,
     Adopt,
     Culled,
+    Enqueue,
     Query,
+    QueryItem,
     QueryReply,
     QueryResult,
     Reply,
@@ -31,7 +34,7 @@ from qunfs.protocol.model.messages import (
     VouchReply,
 )
 from qunfs.protocol.model.operation import Code
-from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows
 from tests.simulation.forgery import Forger
@@ -48,6 +51,8 @@ PERSONAS: Final = ("twins", "amnesia", "high", "locked")
 time, or as late as is believed; and MACs that are bad for good, as the history that they belong to is never resent."""
 OF_HISTORIES: Final = ("forge", "mimic", "stale", "high")
 """The vices of showing another history than one has."""
+CALLS: Final = ("in order", "in order", "early", "never")
+"""When a liar calls the clients that join its queue."""
 _STORING: Final = (bytes((Type.UPDATE,)), bytes((Type.ADOPT,)))
 _TO_SERVERS: Final[dict[type, str]] = {SyncReply: "false rows", VouchReply: "false vouching"}
 """Whatever its vice, a liar has one way with each of these."""
@@ -68,6 +73,10 @@ class Liar(Server):
         ]
         self._forger = Forger(world.oracles, self.chance)
         self._objects: tuple[tuple[int, ...], ...] = ()
+        self._queueing = Random(f"{world.seed} queue of {index}")
+        self._calls = self._queueing.choice(CALLS)
+        self._waiting: dict[tuple[Origin | None, int], Query] = {}
+        """Map from the sender and number of each request to be called to the read that it stands for."""
 
     def _choose_character(self) -> None:
         chance = self.chance
@@ -110,23 +119,58 @@ class Liar(Server):
         if "amnesia" in self.vices and payload[:1] in _STORING and self._pretend(origin, payload):
             return
         try:
-            sends = life.step(origin, payload, now, wall_ns)
             number, message = parse_to_server_untrusted(payload, 0 if origin.is_server else origin.principal)
+            if isinstance(message, Enqueue):
+                payload = self._enqueued(origin, number, message) or payload
+            sends = life.step(origin, payload, now, wall_ns)
         except QunfsError:
             return
         self._objects = objects_of(message)
         spoilt: list[Send] = []
         answered = False
         for send in sends:
-            if send.origin == origin and not answered:
+            is_reply = send.origin == origin and number_untrusted(send.payload) == number
+            if is_reply and not answered and not isinstance(message, Enqueue):
                 answered = True
                 spoilt += self._spoil(send, message)
             else:
-                spoilt.append(send)
+                spoilt += self._spoil_call(send)
         if not answered and self.chance.random() < 0.5 and isinstance(message, Update | Adopt):
             lie = UpdateReply(Status.ACCEPTED, histories=self._shown_now(self._objects[0]))
             spoilt += self._lying("claim", Send(origin, -1, b""), lie.pack(number))
         self.dispatch(spoilt)
+
+    def _enqueued(self, origin: Origin, number: int, message: Enqueue) -> bytes:
+        """Note a request to be called.  Return the read to run in its place, if it is to be answered early."""
+        if not message.hold_ms:
+            return b""
+        read = Query((QueryItem(message.objects, (b"",) * len(message.objects), want_auth=True),))
+        self._waiting[origin, number] = read
+        return read.pack(number) if self._calls == "early" else b""
+
+    def _spoil_call(self, send: Send) -> list[Send]:
+        """Falsify a message if it calls a waiter, which may happen long after the request."""
+        read = self._waiting.get((send.origin, number_untrusted(send.payload)))
+        if read is None or send.payload[0] != Type.QUERY_REPLY:
+            return [send]
+        if self._calls == "never":
+            return []
+        before, self._objects = self._objects, objects_of(read)
+        try:
+            number, reply = parse_reply_untrusted(send.payload, self._objects, self.world.quorums.n)
+        except QunfsError:  # A rogue has used the number twice.
+            self._objects = before
+            return [send]
+        assert isinstance(reply, QueryReply)
+        result = reply.results[0]
+        count = self._queueing.choice((result.answer, b"", b"0", b"9" * 30))
+        sends = self._spoil(send._replace(payload=QueryReply((result._replace(answer=count),)).pack(number)), read)
+        self._objects = before
+        return sends
+
+    def false_ticket(self, otherwise: bytes) -> bytes:
+        """Return the answer of a refusal, which often sends the client to the queue."""
+        return self._queueing.choice((otherwise, otherwise, QUEUE_UP + b"1", QUEUE_UP + b"9" * 30))
 
     def _pretend(self, origin: Origin, payload: bytes) -> bool:
         """Accept without doing anything; whether that could be told from the message."""
@@ -140,7 +184,8 @@ class Liar(Server):
 
     def on_tick(self) -> None:
         for life in self._lives:
-            self.dispatch(life.tick(self.world.clock.now, self.world.clock.wall_ns(self.skew_s)))
+            for send in life.tick(self.world.clock.now, self.world.clock.wall_ns(self.skew_s)):
+                self.dispatch(self._spoil_call(send))
         self.work([])
 
     # ---- lies
@@ -224,7 +269,7 @@ class Liar(Server):
             return UpdateReply(Status.CULLED, culled=pairs * self.chance.choice((1, 9)))
         if vice == "refuse":
             status = self.chance.choice((Status.FAIL, Status.TIME, Status.REFUSED, Status.BUSY, Status.ANSWERED))
-            return UpdateReply(status, self.chance.choice(list(Code)), b"no", shown)
+            return UpdateReply(status, self.chance.choice(list(Code)), self.false_ticket(b"no"), shown)
         return reply
 
     def _falsify(self, vice: str, obj: int, shown: Shown) -> Shown:

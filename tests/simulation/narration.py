@@ -12,6 +12,7 @@ from qunfs.protocol.model.messages import (
     HEADER,
     Adopt,
     AskTurns,
+    Enqueue,
     Query,
     QueryReply,
     Reply,
@@ -89,7 +90,7 @@ class Narrator:
     def _request(self, client: int, server: int, payload: bytes) -> None:
         number, message = parse_to_server_untrusted(payload, client)
         said = self._requests.get((client, number))
-        if said is None or (said.kind == "TURNS" and not any(said is other for other, _ in self._unsaid)):
+        if said is None or (number == 0 and not any(said is other for other, _ in self._unsaid)):
             said = self._requests[client, number] = self._understood(client, message)
             self.said.append(said)
         if not any(said is other for other, _ in self._unsaid):
@@ -104,6 +105,8 @@ class Narrator:
             return Said(client, "ADOPT", (message.record.objects,), message.record, hosts=message.hosts)
         if isinstance(message, AskTurns):  # they have no numbers, nor replies
             return Said(client, "TURNS", (message.objects,))
+        if isinstance(message, Enqueue):
+            return Said(client, "QUEUE" if message.hold_ms else "LEAVE", (message.objects,))
         assert isinstance(message, Query)
         kind = "QUERY" if message.items[0].operation else "READ"
         return Said(client, kind, tuple(item.objects for item in message.items))
@@ -113,6 +116,8 @@ class Narrator:
         who, whom = f"c{said.client}", named(servers)
         if said.kind == "TURNS":
             yield f"{who} asks {whom} to have {names} go by turns"
+        elif said.kind in ("QUEUE", "LEAVE"):
+            yield f"{who} {'joins' if said.kind == 'QUEUE' else 'leaves'} the queue for {names} at {whom}"
         elif said.record is None:
             what = f"reads the histories of {names} at" if said.kind == "READ" else f"queries {names} at"
             yield f"{who} {what} {whom}"

@@ -146,8 +146,9 @@ class Scripted(Harness):
     def deliver(self, server: int, origin: Origin, payload: bytes) -> list[bytes]:
         """Time passes while the server is busy and has not replied."""
         replies = super().deliver(server, origin, payload)
+        has_no_reply = payload[0] == Type.TURNS or (payload[0] == Type.ENQUEUE and payload[-1] == 0)  # It leaves.
         for _ in range(99):
-            if replies or payload[0] == Type.TURNS or not self.replicas[server].busy():  # turns get no reply
+            if replies or has_no_reply or not self.replicas[server].busy():
                 break
             self.now += 0.3
             replies = self.spread(server, self.tick(server), origin)

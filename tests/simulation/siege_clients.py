@@ -49,6 +49,7 @@ class Besieger(Rogue):
         if self._mood.has_changed():
             self._think()
         self.world.seen["siege rounds"] += 1
+        self._misuse_queue()
         self._press()
         del self._sent[:-SENT_KEPT]
         self.world.clock.after(self._assault.pause * self.world.round_trip_s * (0.5 + self.chance.random()), self.act)

@@ -96,7 +96,7 @@ class Turncoat(Liar):
                 return UpdateReply(Status.CULLED, culled=culled)
         if lies.status is None:
             return reply
-        answer = reply.answer if lies.status is Status.ACCEPTED else b""
+        answer = reply.answer if lies.status is Status.ACCEPTED else self.false_ticket(b"")
         return reply._replace(status=lies.status, answer=answer, culled=())
 
     def _framed(self) -> list[int]:

@@ -186,6 +186,7 @@ _OF_ROGUES: Final = tuple(
         "corrupt",
         "forged copy",
         "unjustified",
+        "enqueue",
     )
 )
 _COMMON: Final = (*_OF_LIARS, *_OF_ROGUES, "rogue impersonate", "false rows")
@@ -217,7 +218,7 @@ LIES: Final = {
     "ledgers": (*_COMMON, "rogue again", "false vouching"),
     "files": _COMMON,
     "receipts": ("forge", "answer", "claim", "rogue purposeful"),
-    "siege": ("forge", "stale", "mimic", "macs", "cull", "claim", "refuse", "silent", "rogue siege"),
+    "siege": ("forge", "stale", "mimic", "macs", "cull", "claim", "refuse", "silent", "rogue siege", "rogue enqueue"),
     "snapshots": ("twins",),
     "disks": (*_COMMON, *OF_THE_PAST),
     "boots": ("false lives", "no word of the past"),

@@ -27,6 +27,7 @@ from qunfs.protocol.model.messages import (
     Begin,
     ChangeFeedRequest,
     ClockQuestion,
+    Enqueue,
     Query,
     QueryItem,
     Recall,
@@ -201,6 +202,7 @@ class Spy:
         yield from [
             one.pack(1) for one in (ChangeFeedRequest(START), UpdatePauseRequest(True), UpdatePauseRequest(False))
         ]
+        yield from [Enqueue((NEW + SERVERS,), 1, 1, hold_ms).pack(1) for hold_ms in (100, 0)]
         yield AskTurns((NEW + SERVERS,), True).pack(1)
 
     def _query(self, method: str, objects: tuple[int, ...], argument: bytes, who: Credentials) -> None:

@@ -23,6 +23,7 @@ from qunfs.protocol.model.messages import (
     ClockQuestion,
     ClockReply,
     Culled,
+    Enqueue,
     Followed,
     Listed,
     Query,
@@ -77,6 +78,7 @@ TO_SERVER: list[ToServer] = [
     Roll(A, 512),
     UpdatePauseRequest(True),
     AskTurns((B, A), True),
+    Enqueue((A, B), (1 << 64) - 1, 2, 150),
     ClockQuestion(),
 ]
 RESULT = QueryResult(Code.OK, (LT,), b"answer", (Shown(HISTORY, VECTOR),))
@@ -162,6 +164,16 @@ def test_the_client_of_a_request_is_whom_the_connection_belongs_to() -> None:
 def test_turns_are_asked_for_a_few_objects(objects: tuple[int, ...]) -> None:
     with pytest.raises(MalformedMessage):
         parse_to_server_untrusted(HEADER.pack(Type.TURNS, 7) + msgpack.packb((objects, True)), 4)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [((), 1, 1, 1), ((2, 1), 1, 1, 1), ((1, 1), 1, 1, 1), (tuple(range(1, 11)), 1, 1, 1), ((1,), 1, 1, -1)],
+    ids=str,
+)
+def test_a_waiter_names_a_few_objects_in_order_and_no_negative_number(fields: tuple[object, ...]) -> None:
+    with pytest.raises(MalformedMessage):
+        parse_to_server_untrusted(HEADER.pack(Type.ENQUEUE, 7) + msgpack.packb(fields), 4)
 
 
 @pytest.mark.parametrize("time_us", [-1, 1 << 63, 1.5, None])

@@ -223,8 +223,22 @@ def test_whoever_has_the_turn_refuses_nothing() -> None:
 APART = (0.0, 1.3, -0.4, 2.0, 2.5, -2.5)
 
 
+OUTSIDE_THE_QUEUE = ["barriers", "unfinished", "here_and_there", "methods", "losing", "everywhere"]
+IN_THE_QUEUE = [
+    "forged_tickets",
+    "last_tickets",
+    "stepping_aside",
+    "staggered",
+    "read_only",
+    "confined",
+    "many_connections",
+    "just_in_time",
+    "slow_updates",
+]
+
+
 @pytest.mark.long
-@pytest.mark.parametrize("strategy", ["barriers", "unfinished", "here_and_there", "methods", "losing", "everywhere"])
+@pytest.mark.parametrize("strategy", [*OUTSIDE_THE_QUEUE, *IN_THE_QUEUE])
 def test_a_correct_client_has_its_share_beside_a_malevolent_one(strategy: str) -> None:
     """With clocks five seconds apart, a malevolent replica, and turns that have to be begun first."""
     site = ContentionHarness(APART, 0.01, liars=(0,))
