@@ -19,10 +19,12 @@ _WAIT_MAX_S: Final = 20.0
 """The time in the queue after which a client asks for turns, in round trips, at least and at most."""
 _WAITS_MAX: Final = 8
 """Number of times that one operation joins the queue before it asks for turns."""
+_RACES_WHILE_SUSPENDED: Final = 2
+"""Races that an operation loses during turns before it tries the queue.  It cannot see when the turns end."""
 _FAIR_TRIPS: Final = 3
 """Round trips that an operation may take for each waiter that is served before it.  One is usual."""
-_LAST_CALL_HOLDS: Final = 3
-"""How long a client waits for the last b calls of a quorum, in multiples of its time at the front."""
+_LAST_CALLS_SHARE: Final = 0.5
+"""Share of its time at the front for which a client waits for the last b calls of a quorum."""
 _DELAY_MAX_S: Final = 1.0
 """Time lost beyond that after which a client asks for turns.  One wait counts for less than half, as servers stall."""
 _REPAIR_STEPS: Final = 4
@@ -33,7 +35,7 @@ _OBJECTS_KEPT: Final = 4_096
 
 def _fair_trips(passed: int) -> int:
     """Return the round trips that an operation may take.  A rival can waste as many without causing turns."""
-    return _FAIR_TRIPS * max(1, passed) + 1
+    return max(2, _FAIR_TRIPS * passed + 1)
 
 
 class Place:
@@ -45,8 +47,8 @@ class Place:
         self._objects: tuple[int, ...] = ()
         self._ticket = self._lot = self._passed = self._waits = 0
         self._joined = 0.0
-        self._is_suspended = False
-        """True once the replicas have given no place, as during turns."""
+        self._races_left = 0
+        """Races to lose before trying the queue again, after the replicas have given no place, as during turns."""
         self.called_by = 0
         """Bitmap of the servers that have called this operation to the front."""
         self.has_repaired = False
@@ -58,8 +60,10 @@ class Place:
             return False
         if failed.turn():
             self._suspend(failed.candidate.objects)
+            self._waits = 0
             return False
-        if told or (has_raced and failed.contended and not self._is_suspended):
+        self._races_left -= int(failed.contended)
+        if told or (has_raced and failed.contended and self._races_left < 0):
             # Some replicas may have sent this client back.  If the others kept it first, they would stay out of step.
             if self.called_by and (told or failed.agreed):
                 self._ticket = 1 + max([self._ticket, told, *[self._next_time(obj) for obj in self._objects]])
@@ -72,7 +76,7 @@ class Place:
     def _suspend(self, objects: tuple[int, ...]) -> None:
         """Stop queueing.  Failures during turns must not count, or a crowd would renew the turns forever."""
         self.leave()
-        self._is_suspended = True
+        self._races_left = _RACES_WHILE_SUSPENDED
         self._context.crowded.discard(self._home)
         for obj in objects:
             self._context.losses.pop(obj, None)
@@ -96,8 +100,9 @@ class Place:
                 self._waits = 0
                 ask_for_turns(context, objects)
             return False
-        self.called_by, self._passed = phase.replied, self._passed + passed
-        self._note_crowd(self._next_time(self._home) > before)
+        has_changed = self._next_time(self._home) > before
+        self.called_by, self._passed = phase.replied, self._passed + max(passed, int(has_changed))
+        self._note_crowd(has_changed)
         return True
 
     def _next_time(self, obj: int) -> int:
@@ -167,7 +172,7 @@ class _Call(Reading):
     def shorten_hold(self, now: float) -> None:
         """Do not wait long for the last calls: a liar may never call, and a rival stays first at a lagging server."""
         if self.is_nearly_complete():
-            self.held_s = min(self.held_s, now - self.began + _LAST_CALL_HOLDS * self._request.hold_ms / 1000)
+            self.held_s = min(self.held_s, now - self.began + _LAST_CALLS_SHARE * self._request.hold_ms / 1000)
             self.probe_at = self.began + self.held_s
 
     def judge(self, final: bool) -> bool | None:

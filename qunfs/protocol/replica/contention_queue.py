@@ -58,11 +58,6 @@ def _after(waiter: Waiter[_Origin]) -> int:
     return max(waiter.rank[0], waiter.time + 1) + 1
 
 
-def _was_called(waiter: Waiter[_Origin]) -> bool:
-    """Return whether a waiter's leaving ends its client's time at the front.  Only then is its ``time`` known."""
-    return waiter.calls > 0
-
-
 def _rank(waiter: Waiter[_Origin]) -> tuple[int, int, int, int]:
     return waiter.rank
 
@@ -81,6 +76,8 @@ class ContentionQueue(Generic[_Origin]):
         """Map from (object, client) to the lowest ticket that counts for the client, since it was last at the front."""
         self._held_s: dict[tuple[int, int], float] = {}
         """Map from (object, client) to the time that the client has been at the front since it last left it."""
+        self._last_called: dict[tuple[int, int], tuple[_Origin, int]] = {}
+        """Map from the same keys to the connection and lot of the client's waiter that was last at the front."""
         self._charged = 0.0
 
     def join(self, waiter: Waiter[_Origin], rights: Rights, now: float) -> None:
@@ -92,7 +89,7 @@ class ContentionQueue(Generic[_Origin]):
         self._charge(now)
         for old in self._of(waiter.origin, waiter.request.lot):
             waiter.passed = old.passed if old.number == waiter.number else 0
-            waiter.calls, waiter.time = min(old.calls, 1), old.time
+            waiter.time = old.time
             self._drop(old, [obj for obj in old.objects if obj not in waiter.objects])
         waiter.hold_s = min(waiter.request.hold_ms / 1000, _hold_max_s(rights))
         self._places[waiter.client] += len(waiter.objects)
@@ -118,16 +115,16 @@ class ContentionQueue(Generic[_Origin]):
         """Remove the waiter whose update has run.  If that made a version, ``ticket`` follows its logical time."""
         front = [self.fronts[obj] for obj in objects if obj in self.fronts]
         own = [one for one in self._of(origin) if one in front or all(obj in objects for obj in one.objects)]
-        for waiter in own:
-            self._count_passing(waiter)
+        for obj in objects:
+            if obj in self.fronts and self.fronts[obj] in own:
+                self._count_passing(obj, self.fronts[obj])
         self._remove(own, now, ticket, is_earned=ticket > 0)
 
-    def _count_passing(self, served: Waiter[_Origin]) -> None:
+    def _count_passing(self, obj: int, served: Waiter[_Origin]) -> None:
         """Count an update for the waiters that it has held up.  Nothing else may count, as clients excuse the delay."""
-        for obj in served.objects:
-            for waiter in self._waiters if self.fronts.get(obj) is served else []:
-                if obj in waiter.objects and waiter.rank > served.rank:
-                    waiter.passed += 1
+        for waiter in self._waiters:
+            if obj in waiter.objects and waiter.rank > served.rank:
+                waiter.passed += 1
 
     def dismiss(self, objects: Container[int], now: float) -> None:
         """Answer the waiters for any of the objects at once, without a place."""
@@ -153,11 +150,14 @@ class ContentionQueue(Generic[_Origin]):
     def _drop(self, waiter: Waiter[_Origin], objects: Iterable[int], ticket: int = 0, is_earned: bool = False) -> None:
         self._waiters.remove(waiter)
         self._places[waiter.client] -= len(waiter.objects)
-        if not is_earned and not _was_called(waiter):
-            return
         for obj in objects:
-            if self._held_s.pop((obj, waiter.client), None) is not None:
+            if (obj, waiter.client) in self._held_s and (is_earned or self._was_last_called(waiter, obj)):
+                del self._held_s[obj, waiter.client], self._last_called[obj, waiter.client]
                 self._send_back(waiter.client, obj, ticket if is_earned else max(ticket, _after(waiter)))
+
+    def _was_last_called(self, waiter: Waiter[_Origin], obj: int) -> bool:
+        """Return whether a waiter's leaving ends its client's time at the front.  Another's would only reset it."""
+        return self._last_called[obj, waiter.client] == (waiter.origin, waiter.request.lot)
 
     def _send_back(self, client: int, obj: int, floor: int) -> None:
         """Raise all tickets of a client that has been at the front, so that it is behind the clients that wait."""
@@ -188,6 +188,7 @@ class ContentionQueue(Generic[_Origin]):
                 for obj in waiter.objects:
                     fronts[obj] = waiter
                     self._held_s.setdefault((obj, waiter.client), 0.0)
+                    self._last_called[obj, waiter.client] = (waiter.origin, waiter.request.lot)
                 if self.fronts.get(waiter.objects[0]) is not waiter:
                     waiter.calls += 1
                     self.to_call.append(waiter)
