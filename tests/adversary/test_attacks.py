@@ -67,6 +67,15 @@ def test_updates_are_left_half_done() -> None:
     assert world.increment() is not None
 
 
+@pytest.mark.parametrize("kind", ["forged-tickets", "stepping-aside"])
+@pytest.mark.parametrize("client", [WRITER, READER])
+def test_the_front_of_the_queue_is_taken_and_not_used(kind: str, client: int) -> None:
+    world = InMemory()
+    world.strike(KINDS[kind](client, world.quorums, TARGET, Random(3)), 12)
+    assert {replica._queue.fronts[TARGET].client for replica in world.replicas.values()} == {client}
+    assert world.count("method") == 0
+
+
 def test_neighbours_increment_counters_of_their_own() -> None:
     world, attack = begun("neighbours")
     before, accepted = world.history(0), attack.accepted

@@ -12,6 +12,7 @@ from qunfs.protocol.client.repair_plan import Inline
 from qunfs.protocol.client.update_round import _InlineRepairRound, _note_complaints
 from qunfs.protocol.model.history import ZERO, Kind
 from qunfs.protocol.model.messages import AskTurns, Status, Type, UpdateReply
+from qunfs.protocol.model.protocol_numbers import QUEUES
 from qunfs.protocol.replica import time_slicing
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.replica.time_slicing import SLOT_S, Turns
@@ -250,8 +251,20 @@ def test_a_correct_client_has_its_share_beside_a_malevolent_one(strategy: str) -
     assert elsewhere.done > (0.1 if strategy == "everywhere" else 0.9) * alone.done
 
 
-def test_correct_clients_are_all_served_and_lose_little() -> None:
-    site = ContentionHarness(APART, 0.005)
+@pytest.mark.long
+@pytest.mark.parametrize("strategy", ["last_tickets", "just_in_time", "many_connections"])
+def test_a_rival_that_only_queues_leaves_a_correct_client_half_its_speed(strategy: str) -> None:
+    """No liar lengthens the round trips here, so that the wasted ones count for more."""
+    site = ContentionHarness(round_trip=0.01)
+    worker = Worker(site, 1)
+    Rival(site, 0, strategy)
+    site.run(6.0)
+    assert worker.done > 0.5 * 6.0 / 0.011
+
+
+@pytest.mark.parametrize("protocol", [QUEUES - 1, QUEUES])
+def test_correct_clients_are_all_served_and_lose_little(protocol: int) -> None:
+    site = ContentionHarness(APART, 0.005, protocol=protocol)
     alone = Worker(site, 9, ELSEWHERE)
     workers = [Worker(site, number) for number in range(1, 6)]
     site.run(6.0)

@@ -1,0 +1,92 @@
+"""Broken rules of clients that wait in the queue for contended objects."""
+
+from qunfs.protocol.client import queueing
+from qunfs.protocol.client.queueing import Place
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import returns, wrap
+
+QUEUE = "docs/internals/protocol.md, the queue"
+CROWD = "tests/protocol/client/test_queueing.py"
+TAKING = "tests/protocol/replica/test_time_slicing.py"
+ONLY_QUEUES = f"{TAKING}::test_a_rival_that_only_queues_leaves_a_correct_client_half_its_speed[just_in_time]"
+
+
+@mutant("clients that contend queue", QUEUE, f"{CROWD}::test_mounts_that_share_keys_queue_like_any_clients")
+def nobody_queues() -> None:
+    """A crowd spends its time on repairs."""
+    returns(Place.is_needed, False)
+
+
+@mutant("in a crowd an update joins at once", QUEUE, f"{CROWD}::test_in_a_crowd_an_update_joins_without_a_first_try")
+def crowds_are_forgotten() -> None:
+    """Each update in a crowd is refused once."""
+    returns(Place._note_crowd, None)
+
+
+@mutant("the uncontended path has no queue", QUEUE, f"{CROWD}::test_a_client_that_is_left_alone_stops_queueing")
+def crowds_are_for_ever() -> None:
+    """An object that was once contended always costs two round trips."""
+    wrap(Place._note_crowd, lambda real, self, has_changed: real(self, True))
+
+
+@mutant("a waiter says that it leaves", QUEUE, f"{CROWD}::test_a_cancelled_update_leaves_the_queue")
+def waiters_leave_silently() -> None:
+    """A cancelled update uses up its time at the front."""
+    returns(queueing.broadcast, None, inside=Place.leave)
+
+
+@mutant(
+    "who loses the front leaves everywhere", QUEUE, f"{CROWD}::test_slow_messages_do_not_put_the_replicas_out_of_step"
+)
+def losers_keep_their_places() -> None:
+    """Replicas that disagree on the front stay out of step."""
+    returns(Place.leave, None, inside=Place.is_needed)
+
+
+@mutant(
+    "the last calls are not awaited long",
+    QUEUE,
+    f"{CROWD}::test_a_client_does_not_wait_long_for_the_last_call_of_a_quorum",
+)
+def every_call_is_awaited() -> None:
+    """A liar and a lagging replica stall each update for seconds."""
+    returns(queueing._Call.shorten_hold, None)
+
+
+@mutant("who is not called asks for turns", QUEUE, f"{CROWD}::test_a_client_that_is_not_called_asks_for_turns")
+def waiters_never_give_up() -> None:
+    """A rival that holds up each replica at another moment starves a client."""
+    returns(queueing.ask_for_turns, None, inside=Place.wait)
+
+
+@mutant("who loses time asks for turns", QUEUE, ONLY_QUEUES)
+def lost_time_is_not_counted() -> None:
+    """A rival wastes its time at the front again and again."""
+    returns(Place._count_delay, None)
+
+
+@mutant("only updates excuse a delay", QUEUE, ONLY_QUEUES)
+def idle_rivals_excuse_a_delay() -> None:
+    """A read-only client takes three quarters of another's speed."""
+    wrap(queueing._fair_trips, lambda real, passed: real(max(1, passed)))
+
+
+@mutant(
+    "half-done updates at the front count",
+    QUEUE,
+    f"{CROWD}::test_a_client_that_keeps_repairing_at_the_front_asks_for_turns",
+)
+def repairs_at_the_front_are_free() -> None:
+    """A rival leaves a half-done update before each of a client's."""
+    returns(queueing.lost, None, inside=Place.finish)
+
+
+@mutant("operations try the queue after turns", QUEUE, f"{CROWD}::test_a_crowd_returns_to_the_queue_when_turns_end")
+def turns_renew_themselves() -> None:
+    """The operations that waited for a turn race when the turns end, and ask for new ones."""
+
+    def for_good(real, self, objects):
+        real(self, objects)
+        self._races_left = 1 << 30
+
+    wrap(Place._suspend, for_good)

@@ -1,0 +1,108 @@
+"""Broken rules of a replica's queue for contended objects."""
+
+from qunfs.protocol.replica import contention_queue
+from qunfs.protocol.replica.contention_queue import ContentionQueue, Waiter
+from qunfs.protocol.replica.state_machine import Replica
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+from tests.mutants.replica._arguments import Altered
+
+
+def _rule(rule, test):
+    return mutant(
+        rule, "docs/internals/protocol.md, the queue", f"tests/protocol/replica/test_contention_queue.py::{test}"
+    )
+
+
+LIMITED = "test_the_time_at_the_front_is_limited_however_often_a_client_asks"
+
+
+@_rule("the lowest ticket is first", "test_the_lowest_ticket_is_first_even_if_another_was_called")
+def waiters_are_called_as_they_arrive() -> None:
+    """Each replica has an order of its own."""
+    returns(contention_queue._rank, 0)
+
+
+@_rule("only the front may update", "test_only_the_front_may_update_and_its_update_calls_the_next")
+def the_queue_bars_nobody() -> None:
+    """Outsiders race with the waiter that was called."""
+    returns(ContentionQueue.bars, False)
+
+
+@_rule("a replica that is behind bars nobody", "test_a_replica_that_is_behind_bars_nobody")
+def lagging_replicas_bar_updates() -> None:
+    """A replica that missed an update stays out of step."""
+    wrap(
+        Replica._ticket_for,
+        lambda real, self, origin, new, own: real(
+            self, origin, Altered(new, conditioned_on=lambda _: own[0].latest.lt), own
+        ),
+    )
+
+
+@_rule(
+    "a waiter holds nothing until it is called", "test_a_waiter_for_two_objects_holds_neither_until_it_can_have_both"
+)
+def waiters_bar_all_their_objects() -> None:
+    """A waiter that is blocked on one object keeps others from the rest."""
+    wrap(ContentionQueue.bars, lambda real, self, origin, obj: any(obj in one.objects for one in self._waiters))
+
+
+@_rule("the time at the front is limited", LIMITED)
+def the_front_is_held_for_ever() -> None:
+    """A dead waiter stops all others."""
+    returns(ContentionQueue.tick, None)
+
+
+@_rule("limited clients have less time", LIMITED)
+def readers_hold_the_front_as_long_as_writers() -> None:
+    """A read-only client holds an object for longer than it can with turns."""
+    returns(contention_queue._hold_max_s, contention_queue.HOLD_MAX_S)
+
+
+@_rule("only the called waiter ends its client's time", LIMITED)
+def any_waiter_resets_the_time_at_the_front() -> None:
+    """A client stays first by joining and leaving on another connection."""
+    returns(ContentionQueue._was_last_called, True)
+
+
+@_rule("a closed connection leaves", "test_a_closed_connection_leaves_the_queue")
+def closed_connections_keep_their_places() -> None:
+    """Each waiter that has crashed uses up its time at the front."""
+    returns(Replica.disconnected, None)
+
+
+@_rule("clients alternate", "test_a_client_that_was_at_the_front_goes_behind_whatever_tickets_it_shows")
+def forged_tickets_stay_first() -> None:
+    """A client with a low ticket is always first."""
+    returns(ContentionQueue._send_back, None)
+
+
+@_rule("only updates ahead excuse a delay", "test_only_updates_by_waiters_ahead_excuse_a_delay")
+def all_updates_excuse_a_delay() -> None:
+    """A rival holds one of a waiter's objects, and excuses that with quick updates of another."""
+    wrap(ContentionQueue._count_passing, lambda real, self, obj, served: real(self, obj, Altered(served, rank=())))
+
+
+@_rule("a waiter gets a few calls", "test_a_rival_cannot_flood_a_waiter_with_calls")
+def waiters_are_called_without_end() -> None:
+    """Each message of a rival makes the replica send histories to others."""
+    returns(Waiter.is_due_a_reply, True)
+
+
+@_rule("places are limited", "test_a_client_has_a_limited_number_of_places")
+def any_number_of_places() -> None:
+    """One client fills a replica's memory with waiters."""
+    returns(ContentionQueue._has_room, True)
+
+
+@_rule("turns suspend the queue", "test_turns_suspend_the_queue")
+def waiters_stay_during_turns() -> None:
+    """A rival at the front bars the client whose turn it is."""
+    returns(ContentionQueue.dismiss, None)
+
+
+@_rule("the queue needs its protocol", "test_old_clusters_servers_and_unknown_clients_get_no_place")
+def old_clusters_have_a_queue() -> None:
+    """A rival bars clients that cannot queue."""
+    replace(Replica._has_queue, lambda self, objects: True)

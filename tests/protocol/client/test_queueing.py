@@ -1,0 +1,232 @@
+"""Crowds of correct clients in the queue, in simulated time (docs/internals/protocol.md, "The queue")."""
+
+from collections import Counter
+from functools import partial
+
+import pytest
+
+from qunfs.adversary.adaptive_liars import KINDS
+from qunfs.protocol.client.queueing import Place
+from qunfs.protocol.model.messages import AskTurns, Type
+from qunfs.protocol.model.operation import Call
+from qunfs.protocol.model.protocol_numbers import QUEUES
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.replica import time_slicing
+from qunfs.protocol.replica.state_machine import Origin
+from tests.protocol.contention import FOUGHT_FOR, ContentionHarness, Rival, Worker
+from tests.support.harness import CREDENTIALS, appending
+from tests.support.ledgers import SIMULATED, pack
+
+pytestmark = pytest.mark.full
+
+RATE = 70
+"""Updates a second that a crowd must reach, where one per round trip is 100."""
+
+
+class Crowd(ContentionHarness):
+    """A cluster with round trips of 10 ms.  Connections keep their order, and ``slow`` of all requests take 0.1 s."""
+
+    def __init__(self, slow=0.0, **options):
+        super().__init__(round_trip=0.01, **options)
+        self.slow, self.sent, self.workers, self._arrivals = slow, [], [], {}
+
+    def carry_in(self, seconds, server, origin, payload):
+        self.sent.append((server, origin, payload))
+        at = self.now + (0.1 if self.chance.random() < self.slow else seconds)
+        at = self._arrivals[server, origin] = max(at, self._arrivals.get((server, origin), 0.0) + 1e-9)
+        super().carry_in(at - self.now, server, origin, payload)
+
+    def add(self, count, kind=Worker):
+        self.workers += [kind(self, len(self.workers) + 1 + place) for place in range(count)]
+        return self
+
+    def measure(self, seconds=1.0, warm_up_s=0.3):
+        """Return each worker's operations a second."""
+        self.run(warm_up_s)
+        before = [worker.done for worker in self.workers]
+        self.run(seconds)
+        return [(worker.done - done) / seconds for worker, done in zip(self.workers, before, strict=True)]
+
+    def turns(self):
+        return sum(worker.client.counters["turns asked for"] for worker in self.workers)
+
+    def check(self, rate=RATE, seconds=1.0, warm_up_s=0.3):
+        """Check that the workers reach a rate without turns, and that each has at least half of an equal share."""
+        rates = self.measure(seconds, warm_up_s)
+        assert sum(rates) >= rate
+        assert min(rates) >= 0.5 * sum(rates) / len(rates)
+        assert self.turns() == 0
+
+
+class Reader(Worker):
+    def submit(self, now):
+        self.client.submit_query([Call("counter.fetch", ((self.obj, "counter"),), pack(None), CREDENTIALS)], now)
+
+
+class Mover(Worker):
+    """A client that updates two of three objects."""
+
+    def submit(self, now):
+        self.client.submit_update(appending(sorted(self.site.chance.sample((60, 61, 62), 2)), b"x"), now)
+
+
+@pytest.mark.parametrize(("clients", "seconds"), [(2, 1.0), (3, 1.0), (30, 1.0), (100, 1.5)])
+def test_a_crowd_shares_about_one_update_per_round_trip(clients, seconds):
+    site = Crowd().add(clients)
+    site.check(seconds=seconds)
+    assert max(worker.waited() for worker in site.workers) < 0.3 + 0.02 * clients
+
+
+def test_mounts_that_share_keys_queue_like_any_clients():
+    site = Crowd()
+    site.workers = [Worker(site, 1, link=link) for link in range(1, 11)]
+    site.check()
+
+
+def test_thirty_connections_get_no_more_than_one():
+    site = Crowd()
+    site.workers = [Worker(site, 2), *[Worker(site, 1, link=link) for link in range(1, 31)]]
+    rates = site.measure(1.5)
+    assert sum(rates) >= 55  # One of the thirty is often called just before the single one joins, and loses the front.
+    assert 0.35 < rates[0] / sum(rates) < 0.65
+    assert site.turns() == 0
+
+
+def test_a_crowd_at_eleven_replicas():
+    Crowd(quorums=threshold(2)).add(10).check()
+
+
+def test_a_crowd_beside_a_silent_replica():
+    site = Crowd()
+    site.down = {1}
+    site.add(10).check(warm_up_s=0.6)
+
+
+@pytest.mark.parametrize("kind", ["early-calls", "no-calls"])
+def test_a_crowd_beside_a_replica_that_lies_about_the_queue(kind):
+    site = Crowd()
+    site.replicas[1] = KINDS[kind](1, site.quorums, site.authenticators[1], site.registry, site.stores[1], site.rights)
+    site.add(10).check()
+    assert site.replicas[1].counters["lies"] > 50
+
+
+def test_dead_waiters_delay_the_others_only_once():
+    site = Crowd().add(10)
+    site.run(0.3)
+    for _ in range(3):
+        dead = site.workers.pop()
+        dead.is_stopped, dead.send = True, lambda server, payload: None
+    site.check(warm_up_s=0.9)
+
+
+def test_slow_messages_do_not_put_the_replicas_out_of_step():
+    Crowd(slow=0.01).add(20).check(45, seconds=2.0)
+
+
+def test_readers_among_writers_cause_no_turns():
+    site = Crowd().add(8).add(3, Reader)
+    rates = site.measure(1.5)
+    assert sum(rates[:8]) >= RATE
+    assert min(rates) >= 5
+    assert site.turns() == 0
+
+
+def test_updates_of_several_objects_do_not_deadlock():
+    site = Crowd()
+    site.registry = SIMULATED
+    for server in range(6):
+        site.start(server)
+    site.add(10, Mover).check(55)
+
+
+def test_a_crowd_returns_to_the_queue_when_turns_end(monkeypatch):
+    monkeypatch.setattr(time_slicing, "_DURATION_S", 1.5)
+    site = Crowd().add(20)
+    site.run(0.2)
+    for server in range(6):
+        site.carry(server, Origin(False, 99, 1), AskTurns((FOUGHT_FOR,), True).pack(0))
+    site.run(1.0)
+    assert not any(replica._queue.fronts for replica in site.replicas.values())
+    site.check(warm_up_s=1.6)
+
+
+def test_nobody_queues_in_a_cluster_of_the_previous_protocol():
+    site = Crowd(protocol=QUEUES - 1).add(3)
+    assert sum(site.measure(0.5)) > 0
+    assert sum(worker.client.counters["repairs"] for worker in site.workers) > 0
+    assert Type.ENQUEUE not in {payload[0] for _, _, payload in site.sent}
+
+
+def test_without_contention_the_requests_are_those_of_the_previous_protocol():
+    sent = []
+    for protocol in (QUEUES - 1, QUEUES):
+        site = Crowd(protocol=protocol)
+        Worker(site, 1), Worker(site, 2, 7_000), Reader(site, 3, 7_001)
+        site.run(0.2)
+        sent.append([(server, origin, data[:5], len(data)) for server, origin, data in site.sent])  # Versions differ.
+    assert sent[0] == sent[1] != []
+
+
+def test_a_client_that_is_left_alone_stops_queueing():
+    site = Crowd().add(2)
+    site.run(0.2)
+    site.workers[1].submit = lambda now: None
+    site.run(0.2)
+    site.sent.clear()
+    site.run(0.1)
+    assert {payload[0] for _, _, payload in site.sent} == {Type.UPDATE}
+
+
+def test_in_a_crowd_an_update_joins_without_a_first_try():
+    site = Crowd().add(5)
+    site.run(0.3)
+    site.sent.clear()
+    done = sum(site.measure(1.0, 0.0))
+    assert Counter(payload[0] for server, _, payload in site.sent if server == 0)[Type.UPDATE] < 1.2 * done
+
+
+def test_a_cancelled_update_leaves_the_queue():
+    site = Crowd().add(5)
+    site.run(0.2)
+    for worker in site.workers:
+        worker.submit = lambda now: None
+        for ticket in list(worker.client._works):
+            worker.client.cancel(ticket, site.now)
+        worker.go_on()
+    site.run(0.02)
+    assert not any(replica.busy() for replica in site.replicas.values())
+
+
+def _call_only(site, servers):
+    """Have a rival make clients queue, and the other servers lose all requests to be called."""
+    Rival(site, 0, "last_tickets")
+
+    def arrive(real, server, origin, payload):
+        if server in servers or payload[0] != Type.ENQUEUE:
+            real(server, origin, payload)
+
+    site.arrive = partial(arrive, site.arrive)
+    site.run(0.1)
+    return site.add(1)
+
+
+def test_a_client_does_not_wait_long_for_the_last_call_of_a_quorum():
+    site = _call_only(Crowd(), range(4))
+    site.run(0.5)
+    assert site.workers[0].done > 1
+
+
+def test_a_client_that_is_not_called_asks_for_turns():
+    site = _call_only(Crowd(), range(3))
+    site.until(lambda: site.workers[0].done, 21.0)
+    assert site.turns() == 1
+
+
+def test_a_client_that_keeps_repairing_at_the_front_asks_for_turns():
+    context = Worker(Crowd(), 1).client._context
+    for _ in range(2):
+        assert context.counters["turns asked for"] == 0
+        place = Place(context, FOUGHT_FOR)
+        place._objects, place._joined, place.called_by, place.has_repaired = (FOUGHT_FOR,), context.now(), 63, True
+        place.finish()
+    assert context.counters["turns asked for"] == 1

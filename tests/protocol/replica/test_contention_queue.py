@@ -1,0 +1,163 @@
+"""The queue at one replica (docs/internals/protocol.md, "The queue")."""
+
+from dataclasses import replace
+
+import pytest
+
+from qunfs.protocol.model.history import Kind
+from qunfs.protocol.model.messages import QUEUE_UP, AskTurns, Enqueue, Status
+from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.protocol_numbers import QUEUES
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.replica.contention_queue import CALLS_MAX, PLACES_MAX
+from qunfs.protocol.replica.state_machine import Origin
+from tests.support.harness import RIGHTS, Harness
+
+A, B = 60, 66
+ONE, TWO, THREE = (Origin(False, client, client) for client in (1, 2, 3))
+ONE_AGAIN = Origin(False, 1, 9)
+
+
+class Site(Harness):
+    """A cluster in which only replica 0 has waiters.  The methods return who is called, and with which answer."""
+
+    def __init__(self):
+        super().__init__(threshold(1), clients=(1, 2, 3))
+        self.replica, self._asked = self.replicas[0], {}
+
+    def calls(self, sends):
+        replies = [(send.origin, send.payload) for send in sends if send.origin]
+        return [(to, parse_reply_untrusted(data, (self._asked[to],), 6)[1].results[0].answer) for to, data in replies]
+
+    def join(self, origin, ticket, objects=(A,), lot=1, hold_ms=60_000):
+        self._asked[origin] = objects
+        return self.calls(self.step(0, origin, Enqueue(objects, ticket, lot, hold_ms).pack(lot)))
+
+    def leave(self, origin, objects=(A,), lot=1):
+        return self.join(origin, 0, objects, lot, 0)
+
+    def after(self, seconds):
+        self.now += seconds
+        return self.calls(self.tick(0))
+
+    def update(self, origin, obj=A, to=range(6)):
+        """Send an update, and return the last server's reply to it and the calls that follow."""
+        request = self.showing(Kind.METHOD, [self.view(obj, range(1, 6))], origin.principal)
+        for server in reversed(to):
+            sends = self.step(server, origin, self.signed(request, server))
+        return parse_reply_untrusted(sends[0].payload, ((obj,),), 6)[1], self.calls(sends[1:])
+
+
+def test_the_lowest_ticket_is_first_even_if_another_was_called():
+    site = Site()
+    assert site.join(ONE, 5) == [(ONE, b"0")]
+    assert site.join(TWO, 6) == []
+    assert site.join(THREE, 4) == [(THREE, b"0")]
+
+
+def test_only_the_front_may_update_and_its_update_calls_the_next():
+    site = Site()
+    site.join(ONE, 1)
+    site.join(TWO, 1, lot=2)
+    for outsider in (TWO, THREE, ONE_AGAIN):
+        reply, _ = site.update(outsider, to=[0])
+        assert (reply.status, reply.answer) == (Status.BUSY, QUEUE_UP + b"1")
+    reply, calls = site.update(ONE)
+    assert (reply.status, calls) == (Status.ACCEPTED, [(TWO, b"1")])
+
+
+def test_a_replica_that_is_behind_bars_nobody():
+    site = Site()
+    site.update(ONE, to=range(1, 6))
+    site.join(TWO, 1)
+    request = site.showing(Kind.METHOD, [site.view(A, range(1, 6))])
+    [reply] = site.deliver(0, ONE, site.signed(request, 0))
+    assert parse_reply_untrusted(reply, ((A,),), 6)[1].status is Status.ACCEPTED
+
+
+def test_a_waiter_for_two_objects_holds_neither_until_it_can_have_both():
+    site = Site()
+    site.join(ONE, 1)
+    assert site.join(TWO, 2, (A, B)) == []
+    assert site.update(THREE, B)[0].status is Status.ACCEPTED
+    assert site.join(THREE, 3, (B,)) == [(THREE, b"0")]
+    assert site.leave(ONE) == [(TWO, b"0")]
+
+
+@pytest.mark.parametrize(("rights", "hold_s"), [({}, 0.5), ({"read_write": False}, 0.15), ({"volume": B}, 0.15)])
+def test_the_time_at_the_front_is_limited_however_often_a_client_asks(rights, hold_s):
+    site = Site()
+    site.rights[1] = replace(RIGHTS, **rights)
+    site.join(ONE, 0)
+    site.join(TWO, 1)
+    assert site.after(hold_s - 0.01) == []
+    site.join(ONE, 0)
+    site.join(ONE_AGAIN, 9)
+    site.leave(ONE_AGAIN)
+    assert site.after(0.02) == [(TWO, b"0")]
+
+
+def test_a_closed_connection_leaves_the_queue():
+    site = Site()
+    site.join(ONE, 1)
+    site.join(TWO, 2)
+    site.replica.disconnected(ONE, site.now)
+    assert site.after(0.0) == [(TWO, b"0")]
+    site.leave(TWO)
+    assert not site.replica.busy()
+    assert not site.replica._queue._held_s
+
+
+@pytest.mark.parametrize("updates", [False, True])
+def test_a_client_that_was_at_the_front_goes_behind_whatever_tickets_it_shows(updates):
+    site = Site()
+    for _ in range(5):
+        site.update(THREE)
+    site.join(ONE, 0)
+    site.join(ONE_AGAIN, 0, lot=2)
+    site.join(TWO, 6)
+    assert [to for to, _ in (site.update(ONE)[1] if updates else site.leave(ONE))] == [TWO]
+    assert site.join(ONE, 0) == []
+
+
+def test_only_updates_by_waiters_ahead_excuse_a_delay():
+    site = Site()
+    site.join(ONE, 0)
+    site.join(TWO, 1, (A, B))
+    site.join(THREE, 2, (B,))
+    assert site.update(THREE, B)[0].status is Status.ACCEPTED
+    assert site.leave(ONE) == [(TWO, b"0")]
+
+
+def test_a_rival_cannot_flood_a_waiter_with_calls():
+    site = Site()
+    calls = site.join(TWO, 5)
+    for ticket in (0, 9) * 50:
+        calls += site.join(ONE, ticket)
+    assert calls.count((TWO, b"0")) == CALLS_MAX
+
+
+def test_a_client_has_a_limited_number_of_places():
+    site = Site()
+    site.join(TWO, 0)
+    assert not any(site.join(ONE, 1, tuple(range(A, A + 8)), lot) for lot in range(PLACES_MAX // 8))
+    assert site.join(ONE_AGAIN, 1) == [(ONE_AGAIN, b"")]
+    assert site.join(THREE, 1) == []
+
+
+def test_turns_suspend_the_queue():
+    site = Site()
+    site.join(ONE, 1)
+    site.join(TWO, 2)
+    assert site.calls(site.step(0, THREE, AskTurns((A,), True).pack(0))) == [(ONE, b""), (TWO, b"")]
+    assert site.join(ONE, 1) == [(ONE, b"")]
+
+
+@pytest.mark.parametrize(
+    ("origin", "protocol"), [(ONE, QUEUES - 1), (Origin(True, 1, 7), QUEUES), (Origin(False, 77, 7), QUEUES)]
+)
+def test_old_clusters_servers_and_unknown_clients_get_no_place(origin, protocol):
+    site = Site()
+    site.replica.limits = replace(site.replica.limits, protocol=protocol)
+    assert site.join(origin, (1 << 64) - 1, hold_ms=(1 << 64) - 1) == [(origin, b"")]
+    assert site.update(TWO)[0].status is Status.ACCEPTED
