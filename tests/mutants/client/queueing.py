@@ -1,6 +1,6 @@
 """Broken rules of clients that wait in the queue for contended objects."""
 
-from qunfs.protocol.client import queueing
+from qunfs.protocol.client import contention, query_attempts, queueing
 from qunfs.protocol.client.queueing import Place
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
@@ -36,7 +36,9 @@ def waiters_leave_silently() -> None:
 
 
 @mutant(
-    "who loses the front leaves everywhere", QUEUE, f"{CROWD}::test_slow_messages_do_not_put_the_replicas_out_of_step"
+    "who loses the front leaves everywhere",
+    QUEUE,
+    f"{CROWD}::test_a_client_that_loses_the_front_leaves_and_joins_with_a_later_ticket",
 )
 def losers_keep_their_places() -> None:
     """Replicas that disagree on the front stay out of step."""
@@ -90,3 +92,26 @@ def turns_renew_themselves() -> None:
         self._races_left = 1 << 30
 
     wrap(Place._suspend, for_good)
+
+
+@mutant(
+    "an operation joins a few times", QUEUE, f"{CROWD}::test_an_operation_that_keeps_losing_the_front_asks_for_turns"
+)
+def waiters_join_without_end() -> None:
+    """Rivals that take the front after each call starve a client."""
+
+    def uncounted(real, self, objects):
+        self._waits = 0
+        return real(self, objects)
+
+    wrap(Place.wait, uncounted)
+
+
+@mutant(
+    "queries make up for lost steps",
+    "docs/internals/protocol.md, turns",
+    f"{CROWD}::test_finished_queries_make_up_for_lost_steps",
+)
+def readers_add_up_their_losses() -> None:
+    """Every reader of a busy object asks for turns in the end."""
+    returns(contention.got_on, None, inside=query_attempts._end_efforts)

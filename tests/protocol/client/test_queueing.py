@@ -7,8 +7,10 @@ import pytest
 
 from qunfs.adversary.adaptive_liars import KINDS
 from qunfs.protocol.client.queueing import Place
+from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.messages import AskTurns, Type
 from qunfs.protocol.model.operation import Call
+from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.model.protocol_numbers import QUEUES
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica import time_slicing
@@ -230,3 +232,45 @@ def test_a_client_that_keeps_repairing_at_the_front_asks_for_turns():
         place._objects, place._joined, place.called_by, place.has_repaired = (FOUGHT_FOR,), context.now(), 63, True
         place.finish()
     assert context.counters["turns asked for"] == 1
+
+
+def _waiter():
+    """Return a site whose worker has just been called, and a function that lists its requests to join and leave."""
+    site = _call_only(Crowd(), range(6))
+    site.until(lambda: site.replicas[0]._queue.fronts[FOUGHT_FOR].client == 1)
+    own = (0, site.workers[0].origin, Type.ENQUEUE)
+    return site, lambda: [parse_to_server_untrusted(data, 1)[1] for *to, data in site.sent if (*to, data[0]) == own]
+
+
+def test_a_client_that_loses_the_front_leaves_and_joins_with_a_later_ticket():
+    site, requests = _waiter()
+    site.run(0.003)
+    Rival(site, 1, "forged_tickets").forged_tickets()
+    site.run(0.02)
+    first, leaving, second = requests()
+    assert (leaving.lot, leaving.hold_ms) == (first.lot, 0)
+    assert second.ticket > first.ticket
+
+
+def test_an_operation_that_keeps_losing_the_front_asks_for_turns():
+    site, _ = _waiter()
+    for replica in site.replicas.values():
+        replica._queue.bars = lambda origin, obj: True
+    site.until(site.turns, 0.5)
+
+
+def test_finished_queries_make_up_for_lost_steps():
+    site = Crowd().add(1)
+    site.run(0.1)
+    site.workers[0].is_stopped = True
+    site.run(0.1)
+    rival = Rival(site, 0, "barriers")
+    rival._act = lambda: None
+    rival._send(Kind.METHOD, rival._view(), range(3))
+    site.run(0.02)
+    site.down = {5}
+    reader = Reader(site, 2)
+    reader.client._context.losses[FOUGHT_FOR] = 3
+    site.until(lambda: reader.done)
+    assert reader.client.counters["repairs"] > 0
+    assert not reader.client._context.losses
