@@ -16,6 +16,8 @@ from tests.support.programs import PATIENCE_S, QUNFS, eventually
 from tests.support.rfc1813 import FILE_SYNC, GUARDED, words
 
 PAUSE_S = 0.15
+_TOGETHER_S = 0.4
+_CREATES = 2
 
 
 class Worker(threading.Thread):
@@ -78,6 +80,32 @@ def files_in(folder):
 def check_files(folder, rounds):
     expected = {str(number): bytes_of(number) for number in range(0, rounds, 10)}
     assert {path.name: path.read_bytes() for path in folder.iterdir()} == expected
+
+
+def contending_in(folder, name):
+    """Return a round that creates files in a shared folder, and increments a shared counter under ``flock``.
+
+    The rounds of all workers begin at the same moments, so that they race.
+    """
+
+    def round_of(number):
+        time.sleep(-time.monotonic() % _TOGETHER_S)
+        for one in range(_CREATES):
+            yield (folder / f"{name}.{number}.{one}").touch(exist_ok=False)
+        with (folder / "counter").open("r+b", buffering=0) as file:
+            yield fcntl.flock(file, fcntl.LOCK_EX)
+            yield os.pwrite(file.fileno(), b"%d" % (int(file.read()) + 1), 0)
+
+    return round_of
+
+
+def check_contended(folder, rounds):
+    """Check the work of :func:`contending_in`.  ``rounds`` maps each name to its number of rounds."""
+    with (folder / "counter").open("rb") as file:
+        fcntl.flock(file, fcntl.LOCK_SH)
+        assert int(file.read()) == sum(rounds.values())
+    made = {f"{name}.{number}.{one}" for name in rounds for number in range(rounds[name]) for one in range(_CREATES)}
+    assert {path.name for path in folder.iterdir()} == {"counter", *made}
 
 
 def kept_out_of(path):

@@ -27,8 +27,10 @@ def c(tmp_path, after_next):
 
 @pytest.fixture(scope="module")
 def after_next(tmp_path_factory):
+    """Return a release that is two protocols ahead, and no longer speaks this one."""
     made = releases.copy(tmp_path_factory.mktemp("after-next"), "100.0+later")
     made.edit(NUMBERS, f"PROTOCOL: Final = {THIS.protocol}\n", f"PROTOCOL: Final = {THIS.protocol + 2}\n")
+    made.edit(NUMBERS, "OLDEST: Final = FIRST\n", "OLDEST: Final = PROTOCOL - 1\n")
     return made
 
 
@@ -46,16 +48,20 @@ def test_options_that_do_not_go_together_are_wrong_usage(tmp_path, words):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize("line", ["protocol = 12\n", ""], ids=["12", "none"])
-def test_a_cluster_with_protocol_12_starts_and_finishes_its_upgrade(protocol_12, tmp_path, line):
-    c = tmp_path / "c"
-    protocol_12.said("init", c, "-b", 0)
+@pytest.mark.parametrize(
+    ("release", "line"),
+    [("protocol_12", "protocol = 12\n"), ("protocol_12", ""), ("protocol_13", ""), ("previous", "")],
+    ids=["12", "none", "13", "previous"],
+)
+def test_a_cluster_with_an_older_protocol_starts_and_finishes_its_upgrade(request, tmp_path, release, line):
+    c, old = tmp_path / "c", request.getfixturevalue(release)
+    old.said("init", c, "-b", 0)
     path = c / "cluster.toml"
     path.write_text(line + path.read_text().replace("protocol = 12\n", ""))
     try:
         THIS.said("up", c)
         shown = told(THIS, c)
-        assert (shown["protocol"], shown["unfinished"]) == (12, True)
+        assert (shown["protocol"], shown["unfinished"]) == (old.protocol, old.protocol < THIS.protocol)
         assert "no faults" in THIS.said("fsck", c)
         THIS.said("upgrade", c, "--finish")
         shown = told(THIS, c)

@@ -6,15 +6,24 @@ import re
 import subprocess
 import sys
 from collections import Counter
+from dataclasses import replace
 from hashlib import blake2b
 from pathlib import Path
+from random import Random
 
+import msgpack
 import pytest
 
 from qunfs.objects import REGISTRY
-from qunfs.protocol.model.protocol_numbers import FIRST, RESIZING, version_in
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import QUEUE_UP, Type
+from qunfs.protocol.model.protocol_numbers import FIRST, QUEUES, RESIZING, version_in
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.replica.state_machine import Origin
 from tests.compat.rolling import releases
 from tests.compat.rolling.releases import SAME_BYTES, THIS
+from tests.support.harness import Harness, Process, appending
 from tests.support.method_outcomes import ARGUMENTS, outcomes
 
 pytestmark = pytest.mark.full
@@ -155,6 +164,44 @@ def test_recorded_calls_and_messages_mean_the_same_to_both_releases(previous, re
     assert not differences(before, now), REMEDY
     methods = {name for name, version in REGISTRY._methods if version == version_in(previous.protocol)}
     assert not methods - {line.split()[0] for line in now}, "these methods are missing from the recording"
+
+
+class Contended(Harness):
+    """A cluster with the given protocol, in which eight clients have updated one object at once."""
+
+    def __init__(self, protocol):
+        super().__init__(threshold(1, None), clients=range(1, 9))
+        self.messages, limits = [], replace(DEFAULT_LIMITS, protocol=protocol)
+        for replica in self.replicas.values():
+            replica.limits = limits
+        finished = []
+        for index in self.rights:
+            chance = Random(index)
+            client = self.new_client(Identity(index, chance.randbytes(16)), chance, limits=limits)
+            process = Process(self, client, Origin(False, index, index))
+            process.completed, process.request_s = finished.append, chance.uniform(0.0002, 0.002)
+            client.submit_update(appending([60], b"%d" % index), process.now())
+            process.go_on()
+        self.until(lambda: len(finished) == len(self.rights))
+        assert not any(done.error for done in finished)
+
+    def step(self, server, origin, payload):
+        sends = super().step(server, origin, payload)
+        self.messages += [payload, *(send.payload for send in sends)]
+        return sends
+
+
+def test_contention_makes_only_messages_that_the_previous_release_knows(previous, tmp_path):
+    (calls := tmp_path / "calls").write_bytes(
+        b"".join(msgpack.packb(("message", payload)) for payload in Contended(previous.protocol).messages)
+    )
+    assert not differences(replayed(previous, calls), replayed(THIS, calls)), REMEDY
+
+
+@pytest.mark.parametrize("protocol", [QUEUES - 1, QUEUES])
+def test_the_queue_is_used_only_in_its_protocol(protocol):
+    messages = Contended(protocol).messages
+    assert any(payload[0] == Type.ENQUEUE or QUEUE_UP in payload for payload in messages) == (protocol >= QUEUES)
 
 
 @pytest.mark.long

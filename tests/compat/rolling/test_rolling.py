@@ -21,7 +21,7 @@ MOUNTS = {"new": (True, "rw"), "new-back": (True, "writeback"), "old": (False, "
 
 @pytest.mark.full
 def test_from_the_previous_release_to_this_one(previous, tmp_path):
-    roll(previous, THIS, tmp_path, resizes=True)
+    roll(previous, THIS, tmp_path, resizes=True, contends=True)
 
 
 @pytest.mark.skipif(OLDEST > FIRST, reason="this release does not run beside programs of protocol 12")
@@ -39,8 +39,12 @@ def test_from_this_release_to_one_with_the_next_protocol(successor, tmp_path):
     roll(THIS, successor, tmp_path, marks_links=True)
 
 
-def roll(old, new, top, *, resizes=False, marks_links=False):
-    """``marks_links`` says that the new protocol shows in the access time of symbolic links."""
+def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
+    """Upgrade a working cluster.
+
+    ``marks_links`` says that the new protocol shows in the access time of symbolic links.  With ``contends``, all
+    mounts also share one directory and one lock throughout.
+    """
     c, is_raised = top / "c", new.protocol > old.protocol
     old.said("init", c, "-b", 1, "--contents", "replicated", "--clients", ",".join(["admin", "nfs", *MOUNTS]))
 
@@ -57,6 +61,10 @@ def roll(old, new, top, *, resizes=False, marks_links=False):
     def end(name):
         assert workers[name].end() is None
         rounds[name] = workers.pop(name).rounds
+
+    def contend(name, worker):
+        if contends:
+            workers[worker] = load.Worker(load.contending_in(top / name / "shared", worker))
 
     def releases():
         return [one["release"] for one in json.loads(new.said("upgrade", c, "--json"))["servers"]]
@@ -83,6 +91,10 @@ def roll(old, new, top, *, resizes=False, marks_links=False):
             "nfs": load.Worker(nfs.files_in("of-nfs")),
             "lock": load.Worker(load.kept_out_of(top / "new-back/held")),
         }
+        (top / "old/shared").mkdir()
+        (top / "old/shared/counter").write_bytes(b"0")
+        for name in MOUNTS:
+            contend(name, f"shared-{name}")
         (top / "old/precious").write_bytes(load.bytes_of(5))
         old.said("snapshot", "take", c, "--label", "before")
         after("all old")
@@ -111,9 +123,11 @@ def roll(old, new, top, *, resizes=False, marks_links=False):
             assert {"nfs", "old", "old-back"} <= set(re.findall(r"client (\S+) runs", refusal))
             assert new.protocol not in [link_time(name, f"early-{name}") for name in MOUNTS]
         for name in ("old", "old-back"):
-            end(name)
+            for worker in workers.keys() & {name, f"shared-{name}"}:
+                end(worker)
             old.said("umount", top / name)
             mount(new, name)
+            contend(name, f"shared-{name}-again")
         nfs.start(new)
         after("new clients")
 
@@ -139,6 +153,7 @@ def roll(old, new, top, *, resizes=False, marks_links=False):
 
         for name in (*MOUNTS, "nfs"):
             load.check_files(top / "old" / f"of-{name}", rounds[name])
+        load.check_contended(top / "old/shared", {name: rounds[name] for name in rounds if name.startswith("shared-")})
         new.said("snapshot", "restore", c, "before", "/precious", "--to", "/by-new")
         assert (top / "new/by-old").read_bytes() == (top / "new/by-new").read_bytes() == load.bytes_of(5)
         assert not [one for one in json.loads(new.said("status", c, "--json"))["suspects"] if one["proof"]]
