@@ -33,7 +33,8 @@ NAMES_MAX: Final = 512
 ROWS_MAX: Final = 4096
 """Maximum number of rows in a snapshot catalog.  It fits into one reply, so a liar cannot make it endless."""
 LIMITS: Final = replace(DEFAULT_LIMITS, frame_bytes_max=HEAD_BYTES + NAME_BYTES + SEALED_BYTES_MAX)
-NETWORK: Final = NetworkLimits(receive_bytes=LIMITS.frame_bytes_max + 4)
+NETWORK: Final = NetworkLimits(LIMITS.frame_bytes_max + 4, input_bytes_max=128 << 20, output_bytes_max=128 << 20)
+"""The buffers hold a block in each direction for each of 500 mounts of one client."""
 CLIENT_NETWORK: Final = NetworkLimits(receive_bytes=NETWORK.receive_bytes - NAME_BYTES)
 """Receive sizes such that one recv(2) returns exactly the frame of a full block, which avoids reassembly."""
 SOCKET_BYTES: Final = 1 << 20

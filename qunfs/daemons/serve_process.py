@@ -132,6 +132,7 @@ def be_replica(request: ServeRequest) -> int:
         from qunfs.server import disk_checks, service
 
         throttle = log_to_standard_error()
+        processes.raise_descriptor_limit()  # The block server inherits it.
         cluster = fork_check.checked(cluster).require_set(cluster.server_set)
         directory_tracking.hold(cluster.run_directory)
         disk_checks.require_own_disk(cluster.data_directory(request.server), request.server)

@@ -16,7 +16,7 @@ from qunfs.driver.client import open_client
 from qunfs.driver.registers import open_registers
 from qunfs.health import accusations, direct_queries, proofs
 from qunfs.health.probe import run_probe
-from qunfs.health.replicas import CLOSED, SEALED, ClusterStatus, cut_off, suspects, what_is_missing
+from qunfs.health.replicas import CLOSED, SEALED, ClusterStatus, cut_off, require_admitted, suspects, what_is_missing
 from qunfs.health.view import BlockServerStatus, ClusterView, ProbeResult, PublishedRecords, ResizeProgress, ResizeStage
 from qunfs.host import mounts
 from qunfs.net.tls import TlsIdentity
@@ -77,6 +77,7 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
     def ask_replicas() -> None:
         if not view.status.replicas:
             view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
+        require_admitted(cluster, view.status.why)
         # Query again: a client that seems connected to only some replicas may have been exiting.
         if any(cut_off(view.status)) and not view.probe:
             view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)

@@ -15,7 +15,7 @@ from qunfs.cluster.credentials import credentials_of, missing_volume
 from qunfs.cluster.model import is_keeper
 from qunfs.driver.client import QuClient, open_client
 from qunfs.health import proofs
-from qunfs.health.replicas import cause_of
+from qunfs.health.replicas import cause_of, require_admitted
 from qunfs.health.view import ProbeResult
 from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.objects import REGISTRY
@@ -40,6 +40,8 @@ async def run_probe(cluster: Cluster, client: Client, seconds: float, result: Pr
             nursery.start_soon(blocks)
         async with open_client(cluster, client.name, REGISTRY, view=View.REPLICAS, follows=False) as core:
             result.failure = await probe_names(core, client, seconds)
+            if result.failure:
+                require_admitted(cluster, core.why_unreached())
             result.liars = {finding.server for finding in core.findings() if finding.proof}
             proofs.note(core, "status --check", core.findings())
             if not result.failure:

@@ -17,8 +17,9 @@ from qunfs.cluster import Cluster, resize_gate
 from qunfs.cluster.history import link_of
 from qunfs.host.mounts import MountRecord
 from qunfs.host.processes import replica_pid
+from qunfs.net.reactor import TOO_MANY
 from qunfs.objects.ids import part_of_files
-from qunfs.protocol.model.errors import ahead_or_behind
+from qunfs.protocol.model.errors import LocalError, ahead_or_behind
 from qunfs.protocol.model.evidence import Finding, Ground, is_vouched_for, text_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.quorum import ThresholdQuorums, completing, mask_of, servers_of
@@ -55,6 +56,7 @@ _OTHER: Final = "unreachable"
 _CAUSE_PATTERNS: Final = {
     SEALED: resize_gate.SEALED,
     CLOSED: resize_gate.CLOSED,
+    TOO_MANY: TOO_MANY,
     "refused": os.strerror(errno.ECONNREFUSED),
     "time-out": "no answer|timed out",
     "wrong certificate": "certificate verify failed|shows the certificate of|certificate is not in the cluster",
@@ -67,6 +69,7 @@ _CAUSE_PATTERNS: Final = {
 REMEDIES: Final = {
     SEALED: "a resize is switching to other servers, or has done so",
     CLOSED: "it is a new server of a resize, and lacks the last cluster.toml",
+    TOO_MANY: "give some of this client's mounts another client, or use another --client",
     "refused": "nothing listens at that address; start the server there, or see its log",
     "time-out": "its host is down or overloaded, its process hangs, or a firewall drops packets",
     "wrong certificate": "if it has new keys, fetch the newest cluster.toml; else check what listens on its port",
@@ -81,6 +84,13 @@ def cause_of(reason: str | None) -> str:
     return next(
         (cause for cause, pattern in _CAUSE_PATTERNS.items() if re.search(pattern, reason or "no answer")), _OTHER
     )
+
+
+def require_admitted(cluster: Cluster, why: Mapping[int, str]) -> None:
+    """Raise LocalError if more replicas than can lie refuse us for too many connections.  They may well be healthy."""
+    full = [server for server in sorted(why) if cause_of(why[server]) == TOO_MANY]
+    if cluster.quorums.exceeds_malevolent(mask_of(full)):
+        raise LocalError(f"{why[full[0]]}; {REMEDIES[TOO_MANY]}")
 
 
 class ClusterStatus:

@@ -443,6 +443,6 @@ def _size(path: Path) -> int:
 
 
 def raise_descriptor_limit() -> None:
-    """Raise the file descriptor limit to the hard limit.  Each open file of a mount or NFS server needs one."""
+    """Raise the file descriptor limit to the hard limit.  Each open file and each connection needs one."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

@@ -7,6 +7,7 @@ import contextlib
 import errno
 import select
 import socket
+from collections import Counter
 from collections.abc import Callable
 from typing import Final, Protocol
 
@@ -37,6 +38,10 @@ class Owner(Protocol):
     """Frames received in the current iteration (wake-up) of the event loop."""
     unflushed: "list[Connection]"
     """Connections with queued output that has not been flushed yet."""
+    input_of: Counter[Peer]
+    """Bytes of incomplete frames on all connections of each peer."""
+    events: int
+    """Number of epoll events that the current wake-up handles."""
 
     def output_of(self, peer: Peer) -> int:
         """Return the number of unsent bytes on all connections to a peer."""
@@ -67,6 +72,7 @@ class Connection:
         "_decoder",
         "_fd",
         "_frame_bytes_max",
+        "_held_bytes",
         "_output_batch_bytes",
         "_owner",
         "_queue",
@@ -112,6 +118,8 @@ class Connection:
         self._frame_bytes_max = owner.frame_bytes_max
         self._channel = channel
         self._decoder = decoder
+        self._held_bytes = 0
+        """This connection's part of the owner's ``input_of``."""
         self._queue: list[bytes] = []
         self._queued_bytes = 0
         self._unsent: memoryview | None = None
@@ -141,7 +149,7 @@ class Connection:
             self._owner.unflushed.append(self)
         self._queue.append(frame)
         self._queued_bytes += len(frame)
-        if self._queued_bytes > self._output_batch_bytes:
+        if self._queued_bytes * self.sharers > self._output_batch_bytes:
             self.flush()
             self._check_backlog()
 
@@ -231,7 +239,9 @@ class Connection:
         received, batch, channel = 0, self._owner.batch, self._channel
         before, size = len(batch), self._receive_bytes
         if self.sharers > 1:
-            size = max(_RECEIVE_BYTES_MIN, size // self.sharers)
+            # Idle connections must not slow down a large frame, so only busy ones count for the rest of it.
+            rest = min(self._decoder.missing_bytes(), size // self._owner.events)
+            size = max(_RECEIVE_BYTES_MIN, size // self.sharers, rest)
         try:
             while True:
                 ciphertext = self._recv(size)
@@ -254,8 +264,11 @@ class Connection:
         except MalformedMessage as malformed:
             self._end(str(malformed))
         self.bytes_in += received
-        if self.sharers > 1 and self._decoder.held_bytes() * self.sharers > self._owner.network.input_bytes_max:
-            self._end(f"{self._decoder.held_bytes()} bytes of a frame: too many for one of {self.sharers} connections")
+        if (held := self._decoder.held_bytes()) != self._held_bytes and not self.closed:
+            self._owner.input_of[self.peer] += held - self._held_bytes
+            self._held_bytes = held
+            if self._owner.input_of[self.peer] > self._owner.network.input_bytes_max:
+                self._end(f"{held} bytes of a frame: too many for one of {self.sharers} connections")
 
     def _eof_reason(self) -> str:
         """Return the close reason for an end of stream.  A clean close needs a close_notify, except locally."""
@@ -309,9 +322,9 @@ class Connection:
     def _check_backlog(self) -> None:
         """Close the connection if too much unsent output has piled up for the peer."""
         backlog, most = self.backlog(), self._owner.network.output_bytes_max
-        if backlog <= most // self.sharers:
+        if backlog <= most // self._owner.network.connections_per_peer_max:
             return
-        if backlog > min(most, 2 * self._frame_bytes_max) or self._owner.output_of(self.peer) > most:
+        if backlog > max(most // self.sharers, 2 * self._frame_bytes_max) or self._owner.output_of(self.peer) > most:
             self._end(f"too slow: {backlog} bytes of output wait for it")
 
     def _end(self, reason: str) -> None:
@@ -319,6 +332,7 @@ class Connection:
             return
         self.closed = True
         self._owner.unwatch(self._fd)
+        self._owner.input_of[self.peer] -= self._held_bytes
         self._socket.close()
         self._queue.clear()
         self._unsent = None

@@ -37,6 +37,10 @@ class FrameDecoder:
         """Return the number of buffered bytes of the incomplete frame."""
         return len(self._partial)
 
+    def missing_bytes(self) -> int:
+        """Return the number of bytes that the incomplete frame is known to lack."""
+        return self._needed - len(self._partial) if self._partial else 0
+
     def feed_untrusted(self, chunk: bytes) -> list[bytes]:
         """Add a chunk of the stream, and return the payloads that it completes, in order.
 

@@ -22,7 +22,8 @@ class NetworkLimits:
     output_bytes_max: int = 64 * 1024 * 1024
     """Maximum unsent output for one peer.  A connection whose peer reads too slowly to stay below it is closed.
 
-    It is divided among the peer's connections, but each may queue two frames while the total stays within it.
+    It is divided among the peer's connections, but each may queue two frames while the total stays within it.  Small
+    backlogs are always allowed, and may add as much again.
     """
 
     handshake_seconds_max: float = 10.0
@@ -34,24 +35,26 @@ class NetworkLimits:
     Above it the oldest is dropped, preferably one on the same transport, so a flood cannot lock others out.
     """
 
-    connections_per_peer_max: int = 64
-    """Maximum connections per peer, for a client's mounts and benchmark processes.  Dead ones close in seconds."""
+    connections_per_peer_max: int = 1024
+    """Maximum connections per peer.  A mount needs up to two, and briefly a third.  Dead ones close in seconds.
+
+    A peer also gets no more than a quarter of the process's descriptors.
+    """
 
     accepts_per_wakeup_max: int = 8
     """Maximum connections accepted from a listener per wake-up.  Each costs about 0.1 ms."""
 
     input_bytes_max: int = 64 * 1024 * 1024
-    """Maximum buffered bytes of incomplete frames for one peer, divided among its connections.
-
-    With the most connections allowed, each gets 1 MiB, and no honest request is larger.  A connection that exceeds its
-    share is closed.
-    """
+    """Maximum buffered bytes of incomplete frames for one peer.  The connection that exceeds it is closed."""
 
     handshake_steps_per_wakeup: int = 4
     """Maximum inbound handshake steps per event loop iteration.
 
     A step costs up to 0.5 ms, so all unauthenticated peers together get no more time than one connected peer.
     """
+
+    connections_read_per_wakeup: int = 64
+    """Maximum connections of one peer that are read per wake-up.  Each may bring a whole TLS record of tiny frames."""
 
 
 DEFAULT_NETWORK_LIMITS = NetworkLimits()

@@ -16,6 +16,8 @@ import contextlib
 import errno
 import logging
 import os
+import random
+import resource
 import select
 import socket
 import threading
@@ -39,6 +41,7 @@ _log = logging.getLogger(__name__)
 
 _EVENTS_MAX: Final = 1024
 _BACKLOG: Final = 512
+TOO_MANY: Final = "too many connections"
 LOOK_S: Final = 0.4
 """Interval between checks for connections stalled by a network outage (:mod:`qunfs.net.tcp`).
 
@@ -81,6 +84,8 @@ class Reactor:
         self.frame_bytes_max = limits.frame_bytes_max
         self.batch: list[tuple[Connection, bytes]] = []
         self.unflushed: list[Connection] = []
+        self.input_of: Counter[Peer] = Counter()
+        self.events = 1
         self.strangers_refused = 0
         """Number of inbound connections that were refused or failed before being established, for metrics."""
         self.gate: Callable[[Peer], str] | None = None
@@ -92,6 +97,8 @@ class Reactor:
         self._listeners: list[socket.socket | LocalListener] = []
         self._connections: set[Connection] = set()
         self._connections_of: Counter[Peer] = Counter()
+        descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        self._connections_max = min(network.connections_per_peer_max, descriptors // 4)
         self._handshakes: dict[Handshake, None] = {}
         """Pending handshakes.  Insertion order is also deadline order, because all have the same timeout."""
         self._inbound: dict[Handshake, None] = {}
@@ -188,6 +195,9 @@ class Reactor:
         if self.unflushed:
             self.flush()
         ready = self._epoll.poll(self._wait_s(timeout_s) if self._handshakes else timeout_s, _EVENTS_MAX)
+        if len(ready) > self.network.connections_read_per_wakeup:
+            ready = self._limit_per_peer(ready)
+        self.events = len(ready)
         self._polling = True
         try:
             call_back(self._callbacks, ready)
@@ -295,12 +305,12 @@ class Reactor:
     def refusal_of(self, peer: Peer) -> str:
         """Return the refusal to send to a peer instead of a greeting, or "" if it is admitted."""
         if not self.may_connect(peer):
-            return f"too many connections of {peer}"
+            return f"{TOO_MANY} of {peer}: the limit is {self._connections_max}, and each mount needs up to two"
         return "" if self.gate is None else self.gate(peer)
 
     def may_connect(self, peer: Peer) -> bool:
         """Return whether this peer may open one more connection."""
-        return self._connections_of[peer] < self.network.connections_per_peer_max
+        return self._connections_of[peer] < self._connections_max
 
     def output_of(self, peer: Peer) -> int:
         """Return the number of unsent bytes on all connections to a peer."""
@@ -340,6 +350,18 @@ class Reactor:
         for connection in self._connections:
             if connection.peer == peer:
                 connection.sharers = self._connections_of[peer]
+
+    def _limit_per_peer(self, ready: list[tuple[int, int]]) -> list[tuple[int, int]]:
+        """Return the events, with only a random few of each peer's readable connections.  The others stay readable."""
+        random.shuffle(ready)
+        peers, counts, kept = {one.fileno(): one.peer for one in self._connections}, Counter[Peer](), []
+        for fd, events in ready:
+            if events & RECEIVE and fd in peers:
+                counts[peers[fd]] += 1
+                if counts[peers[fd]] > self.network.connections_read_per_wakeup:
+                    continue
+            kept.append((fd, events))
+        return kept
 
     def _outbound_channel(self) -> TlsChannel:
         return TlsChannel(self._dialling, accepting=False, version=self.peers.version)

@@ -7,6 +7,7 @@ nothing when it exits, because a record expires unless it is renewed.
 """
 
 import logging
+import random
 import socket
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -15,6 +16,7 @@ from typing import Any, Final
 import trio
 
 import qunfs
+from qunfs.base.exception_groups import main_error
 from qunfs.cluster import Cluster
 from qunfs.driver.registers import Registers
 from qunfs.host.mounts import MountRecord
@@ -27,7 +29,7 @@ RENEW_S: Final = 30.0
 LOOK_S: Final = 2.0
 """Polling interval. Within it, a mount publishes urgent status changes, and rechecks a newly taken record slot."""
 AGE_MAX_S: Final = 120.0
-PLACES: Final = 64
+PLACES: Final = 512
 OPEN_FILES: Final = "open files"
 """Name of the mount's statistics counter for open files."""
 
@@ -62,10 +64,10 @@ async def _publish(cluster: Cluster, record: Callable[[], MountRecord]) -> None:
         while True:
             told = record()
             fields = fields_of(cluster, told)
-            before, place = place, await _find_place(registers, client, fields, place)
+            before, place = place, await _find_place(registers, client, fields, place or 0)
             await notices.post(registers, _register(client, place), client, fields)
             with trio.move_on_after(RENEW_S):
-                await trio.sleep(LOOK_S)
+                await trio.sleep(LOOK_S * random.uniform(0.5, 1))  # noqa: S311 - parts mounts that chose the same slot
                 while place == before and _urgent_fields(record()) == _urgent_fields(told):  # noqa: ASYNC110 - no event exists
                     await trio.sleep(LOOK_S)
 
@@ -113,9 +115,10 @@ def suspects_in(notice: Notice, n: int) -> list[Notice]:
     return [one for one in told if one and one["server"] < n and notices.is_past(max(one["first"], one["last"]))]
 
 
-async def _find_place(registers: Registers, client: str, own: Notice, last: int | None) -> int:
-    """Return the number of a status record slot that is free or already this mount's, trying ``last`` first."""
-    for place in range(PLACES) if last is None else (last, *range(PLACES)):
+async def _find_place(registers: Registers, client: str, own: Notice, last: int) -> int:
+    """Return the number of a status record slot that is free or already this mount's, searching from ``last`` on."""
+    for step in range(PLACES):
+        place = (last + step) % PLACES
         there = await _record_at(registers, client, place)
         if not there or all(there[name] == own[name] for name in _IDENTITY):
             return place
@@ -124,14 +127,20 @@ async def _find_place(registers: Registers, client: str, own: Notice, last: int 
 
 async def mounts_of(registers: Registers, client: str) -> list[Notice]:
     """Return the unexpired records of a client's mounts.  Wait while too few servers reply."""
-    found = []
-    for place in range(PLACES):
-        notice = await _record_at(registers, client, place)
-        if notice is None:
-            break
-        if notice:
-            found.append({**notice, "suspects": suspects_in(notice, registers.cluster.n)})
-    return found
+    records: dict[int, Notice | None] = {}
+
+    async def read(place: int) -> None:
+        records[place] = await _record_at(registers, client, place)
+
+    try:
+        while len(records) < PLACES and None not in records.values():
+            async with trio.open_nursery() as nursery:  # Read twice as many each time, to need few round trips.
+                for place in range(len(records), min(PLACES, 2 * len(records) + 1)):
+                    nursery.start_soon(read, place)
+    except BaseExceptionGroup as group:
+        raise main_error(group) from None
+    found = filter(None, map(records.get, sorted(records)))
+    return [{**notice, "suspects": suspects_in(notice, registers.cluster.n)} for notice in found]
 
 
 async def _record_at(registers: Registers, client: str, place: int) -> Notice | None:

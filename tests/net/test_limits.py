@@ -91,7 +91,7 @@ def test_a_peer_brings_no_more_tiny_frames_at_once_for_having_more_connections(b
 
 
 def test_incomplete_frames_of_many_connections_are_bounded_together(bench: Any) -> None:
-    server = bench.server(network=NetworkLimits(input_bytes_max=4 * 1024 * 1024))
+    server = bench.server(network=NetworkLimits(input_bytes_max=1_700_000))
     bench.connect(honest := bench.client("client-2"), server)
     raws = [bench.raw(server, "client-1") for _ in range(4)]
     for raw in raws[1:]:
@@ -106,6 +106,44 @@ def test_incomplete_frames_of_many_connections_are_bounded_together(bench: Any) 
     bench.until(lambda: server.closed, server)
     assert [reason.split(" one of ")[1] for _, reason in server.closed] == ["4 connections"]
     assert not honest.closed
+    assert server.reactor.input_of[server.closed[0][0].peer] == 3 * 200_004
+
+
+def test_one_of_many_connections_brings_a_large_frame_in_few_wakeups(bench: Any) -> None:
+    server, client = bench.server(network=NetworkLimits(input_bytes_max=1 << 20)), bench.client()
+    ends = [bench.connect(client, server) for _ in range(32)]
+    ends[0][0].send(bytes(500_000))
+    wakeups = itertools.count()
+    bench.until(lambda: (next(wakeups), server.payloads)[1], client, server)
+    assert next(wakeups) < 500_000 // 4096 // 2
+    assert not server.closed
+
+
+def test_only_a_few_connections_of_a_peer_are_read_at_once_and_none_starves(bench: Any) -> None:
+    server, client = bench.server(network=NetworkLimits(connections_read_per_wakeup=4)), bench.client()
+    at_other, _ = bench.connect(bench.client("client-2"), server)
+    ends = [bench.connect(client, server)[0] for _ in range(16)]
+
+    def all_are_heard() -> bool:
+        for number, end in enumerate([*ends, at_other]):
+            end.send(b"%d" % number)
+            end.flush()
+        return len(set(server.payloads)) == 17
+
+    bench.until(all_are_heard, server)
+    assert max(len({connection for connection, _ in batch}) for batch in server.batches) == 4 + 1
+
+
+def test_small_backlogs_of_many_connections_are_bounded_together(bench: Any) -> None:
+    """No connection reaches the size of a batch."""
+    most = 4 << 20
+    server, client = bench.server(network=NetworkLimits(output_bytes_max=most)), bench.client()
+    slow = [bench.connect(client, server)[1] for _ in range(32)]
+    while not any(connection.closed for connection in slow):
+        assert sum(connection.backlog() for connection in slow) <= most + (1 << 20)
+        for connection in slow:
+            connection.send(bytes(16 * 1024))
+        server.reactor.flush()
 
 
 def test_output_for_many_connections_is_bounded_together(bench: Any) -> None:
