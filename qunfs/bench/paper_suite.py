@@ -98,7 +98,7 @@ class PaperBenchmarkSuite:
                 self._counter(system, servers, "fetch", sorted({self.plan.clients[0], self.plan.clients[-1]}))
                 self._service(system, on_step)
                 if b == CONTENTION_FAULTS:
-                    self._contention(system, servers, on_step)
+                    self._contention(on_step)
                 if self.plan.through_fuse is not None:
                     self._through_fuse(system, servers, on_step)
             else:
@@ -127,13 +127,17 @@ class PaperBenchmarkSuite:
         files, transactions = self.plan.direct
         self._add(service.direct_postmark(system, files, transactions, 1, attempts, self.tell.progress))
 
-    def _contention(self, system: System, servers: Servers, on_step: Tell) -> None:
-        on_step("contending clients")
-        for operation in ("fetch", "increment"):
-            one = contention.measure(
-                system, servers, operation, self.plan.contention, self.tell.progress, self.plan.contending
-            )
-            self._add(one)
+    def _contention(self, on_step: Tell) -> None:
+        with (
+            contention.without_queue(CONTENTION_FAULTS, self.durability, self.place, on_step) as system,
+            observed(system) as servers,
+        ):
+            on_step("contending clients")
+            for operation in ("fetch", "increment"):
+                one = contention.measure(
+                    system, servers, operation, self.plan.contention, self.tell.progress, self.plan.contending
+                )
+                self._add(one)
 
     def _through_fuse(self, system: System, servers: Servers, on_step: Tell) -> None:
         on_step("mounting")

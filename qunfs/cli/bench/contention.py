@@ -39,6 +39,9 @@ def contention(
     Five clients run.  One increments a shared counter.  Zero to four of the others use it too (contending), and the
     rest use private counters (isolated).  Clients read the counter's histories before each increment.
 
+    This is the Q/U paper's experiment, so the queue for contended objects is off.  Clients that lose a race back off,
+    and ask for turns if they keep losing.  To measure the queue, use qunfs bench creates --separate-mounts.
+
     \b
     Example:
       qunfs bench contention --repeat 5 --json contention.json --plot plots
@@ -48,14 +51,14 @@ def contention(
     from qunfs.bench.harness.replicas import observed
     from qunfs.bench.harness.result_format import document
     from qunfs.bench.harness.runs import Timing
-    from qunfs.bench.system import interruptible, temporary_replicas
+    from qunfs.bench.system import interruptible
     from qunfs.bench.workloads.counters import contention as workload
 
     timing = Timing(seconds, warm_up, repeat, attempts)
     with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         records: list[dict[str, Any]] = []
         with (
-            temporary_replicas(faults, durability.value, place, view.step, clients=workload.CLIENTS) as system,
+            workload.without_queue(faults, durability.value, place, view.step) as system,
             observed(system) as servers,
         ):
             for operation in operations or [CounterOperation.FETCH, CounterOperation.INCREMENT]:

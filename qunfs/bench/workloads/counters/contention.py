@@ -2,14 +2,16 @@
 
 Five clients run.  One increments a shared counter.  Between zero and four of the others use the shared counter too, and
 the rest use private counters.  Before each increment, a client discards its cached histories, like a client that has
-never accessed the counter.
+never accessed the counter.  The cluster has no queue, so clients that lose a race back off as in the paper.
 
 Response times include every operation that started within the measured window, even if it ended later.  Otherwise an
 operation that is starved until the end of the window would not be counted.
 """
 
 from collections.abc import Sequence
-from dataclasses import asdict
+from contextlib import AbstractContextManager
+from dataclasses import asdict, replace
+from pathlib import Path
 from typing import Final
 
 from qunfs.bench.harness.clients import client_processes
@@ -17,13 +19,27 @@ from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import Figures, medians, record
 from qunfs.bench.harness.runs import Servers, Tell, Timing, combined, loops, undisturbed
-from qunfs.bench.system import System
+from qunfs.bench.system import System, temporary_replicas
 from qunfs.bench.workloads.counters.counter import MODULE
 from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, CounterClientParameters
+from qunfs.cluster import Cluster
+from qunfs.cluster.file import load, text_of
+from qunfs.cluster.model import FILE_NAME
+from qunfs.protocol.model.protocol_numbers import QUEUES
 
 CLIENTS: Final = 5
 CONTENDING_MAX: Final = CLIENTS - 1
 GROUPS: Final = ("shared", "contending", "isolated")
+
+
+def without_queue(b: int, durability: str, place: Path | None, on_step: Tell) -> AbstractContextManager[System]:
+    """Return a temporary cluster for this benchmark, with the last protocol that has no queue."""
+
+    def amend(made: Cluster) -> Cluster:
+        (made.directory / FILE_NAME).write_text(text_of(replace(made, protocol=QUEUES - 1)))
+        return load(made.directory)
+
+    return temporary_replicas(b, durability, place, on_step, clients=CLIENTS, amend=amend)
 
 
 def tasks_of(system: System, operation: str, contending: int) -> list[CounterClientParameters]:
