@@ -159,6 +159,36 @@ def test_reading_is_shown_against_both_peers_with_the_stale_opens_that_were_coun
     assert "| GlusterFS, three copies | 1.0 | 5.0 | 52 of 60 |\n" in page
 
 
+def test_many_mounts_can_be_renewed_alone_from_another_machine(tmp_path):
+    def one(variant, b, operation, clients, **more):
+        found = {"contents": "replicated", "durability": "sync", "longest_wait_ms": 200, "fewest_operations": 7}
+        return record(
+            "mounts", b, 100 * clients, variant=variant, operation=operation, clients=clients, **found, **more
+        )
+
+    top = checkout(tmp_path / "top", "machine", "mounts")
+    (kept := top / "docs/figures").mkdir()
+    save(document("work", [record("work")]), kept / "work.json")
+    runs = [
+        each
+        for load in (("create", 1), ("create", 3), ("lock", 1), ("lock", 3))
+        for each in (one("fuse", 1, *load, share_of_glusterfs=0.5), one("glusterfs", None, *load, rival=True))
+    ]
+    made = document("creates", runs)
+    save(made | {"machine": made["machine"] | {"processors": 999}}, tmp_path / "mounts.json")
+    ended = script("build-figures", tmp_path, "--keep", "--root", top)
+    assert ended.returncode == 0, ended.stderr
+    assert {path.name for path in kept.iterdir()} == {
+        "work.json",
+        "mounts.json",
+        "mounts-create.svg",
+        "mounts-lock.svg",
+    }
+    page = (top / "README.md").read_text()
+    assert re.findall(r"\| locks: [^|]*\| (.*) \|", page) == ["300 | 200 | 7 | 0.50", "300 | 200 | 7 | 1.00"]
+    assert page.count("999 cores") == 1
+
+
 @pytest.mark.long
 @needs_fuse
 @pytest.mark.skipif(

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from qunfs.bench.harness.drawing import Line, bars_plot, lines_plot, panels_plot, paper_line, require_matplotlib, save
 from qunfs.bench.harness.result_format import fault_of
+from qunfs.bench.harness.targets import name_of
 from qunfs.bench.report import published_results
 from qunfs.bench.soak.plot import soak
 from qunfs.bench.workloads.contents.plot import contents
@@ -269,6 +270,22 @@ def creates(records: Sequence[Figures]) -> "Figure | None":
     return lines_plot(lines, "Creates in one directory", "clients", "creates/s")
 
 
+def many_mounts(operation: str, title: str) -> "Callable[[Sequence[Figures]], Figure | None]":
+    """Return a function that plots an operation's throughput against the number of mounts, for qunfs and its rivals."""
+
+    def draw(records: Sequence[Figures]) -> "Figure | None":
+        shown = [one for one in records if (one["workload"], one["operation"]) == ("mounts", operation)]
+        lines: dict[str, Line] = {}
+        for one in sorted(shown, key=lambda one: one["clients"]):
+            name = name_of(one) if one["b"] is None else f"qunfs, {name_of(one).removesuffix(': fuse')}"
+            line, spread = lines.setdefault(name, Line(name)), [run["ops_per_s"] for run in one["runs"]]
+            line.add(one["clients"], one["ops_per_s"], spread, disturbed=one["disturbed"])
+        log_y = operation == "create"  # Locks are held for 1 ms, so their rates differ less.
+        return lines_plot(lines.values(), title, "mounts, with one client each", f"{operation}s/s", log_y=log_y)
+
+    return draw
+
+
 def scale(quantity: str, label: str) -> "Callable[[Sequence[Figures]], Figure | None]":
     """Return a function that plots response time against a growing ``quantity``, such as the number of objects."""
 
@@ -360,6 +377,8 @@ ALL: Final[Mapping[str, "Callable[[Sequence[Figures]], Figure | None]"]] = {
     "direct-calls": direct_calls,
     "work": real_work,
     "creates": creates,
+    "mounts-create": many_mounts("create", "Many mounts create files in one directory"),
+    "mounts-lock": many_mounts("lock", "Many mounts take one lock"),
     "contents": contents,
     "soak": soak,
     "sync": sync,

@@ -1,7 +1,10 @@
-"""``qunfs bench creates``: the speedup from creating files concurrently in one directory."""
+"""``qunfs bench creates``: concurrent creates in one directory, and many mounts that share one lock."""
 
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
+import typer
+
+from qunfs.cli.bench import target_options
 from qunfs.cli.bench.options import (
     ONE_AND_MANY,
     ONE_FAULT,
@@ -16,7 +19,7 @@ from qunfs.cli.bench.options import (
     SecondsOption,
     WarmUpOption,
 )
-from qunfs.cli.bench.output import BenchmarkProgress, field, sink, spread, throughput
+from qunfs.cli.bench.output import BenchmarkProgress, field, number, sink, spread, throughput
 from qunfs.cli.options import Durability, DurabilityOption
 
 
@@ -32,6 +35,15 @@ def creates(
     place: PlaceOption = None,
     json_to: JsonOption = None,
     plot_to: PlotOption = None,
+    separate_mounts: Annotated[
+        bool, typer.Option("--separate-mounts", help="Give each client its own mount, and also measure a lock.")
+    ] = False,
+    rival: target_options.RivalOption = None,
+    rival_mount: Annotated[
+        list[str] | None,
+        typer.Option(metavar="NAME=COMMAND", help="A shell command that mounts that rival's DIR at $MOUNTPOINT."),
+    ] = None,
+    rival_pids: target_options.RivalPidsOption = None,
 ) -> None:
     """Measure concurrent file creation in one directory.
 
@@ -39,9 +51,14 @@ def creates(
     mount ("direct").  The speedup is relative to the smallest client count in the same round.  At the end, a new mount
     checks the number of files.
 
+    With --separate-mounts, each client is a process on a mount of its own, and contents are replicated.  The clients
+    first create files in one directory, and then take one flock for 1 ms at a time.  The table shows the longest wait
+    and the fewest operations of any mount.  Only this mode takes rivals, and each needs a --rival-mount.
+
     \b
     Example:
       qunfs bench creates --clients 1,16 --also nocto --repeat 5 --json creates.json
+      qunfs bench creates --separate-mounts --clients 1,2,3,8,24 --plot plots
 
     Exit codes: 0 measured and the counts are right, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
@@ -50,20 +67,43 @@ def creates(
     from qunfs.bench.harness.result_format import document
     from qunfs.bench.harness.runs import Timing
     from qunfs.bench.system import interruptible, temporary_replicas
+    from qunfs.bench.workloads.metadata import many_mounts
     from qunfs.bench.workloads.metadata.creates import FileCreationBenchmark
+    from qunfs.bench.workloads.work.reading import ReaderMount
     from qunfs.host.fuse_checks import require_fuse
 
     timing, variants = Timing(seconds, warm_up, repeat, attempts), variants_of(also or ())
+    others = target_options.rivals_of(rival)
+    commands = target_options.by_rival("--rival-mount", rival_mount, others)
+    pids = target_options.pids_of(rival_pids, others)
+    if others and (not separate_mounts or commands.keys() != others.keys()):
+        raise typer.BadParameter("--rival needs --separate-mounts, and a --rival-mount NAME=COMMAND for each rival")
+    most = max(clients)
+    settings: dict[str, Any] = {"clients": most * len(variants), "contents": "replicated"} if separate_mounts else {}
     require_fuse()
-    with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
+    with (
+        interruptible(),
+        sink(json_to, plot_to) as out,
+        BenchmarkProgress() as view,
+        target_options.rivals(others, pids) as rivals,
+    ):
         records: list[dict[str, Any]] = []
+        theirs = [[ReaderMount(one, commands[name])] * most for name, one in zip(others, rivals, strict=True)]
         for b in faults:
-            with temporary_replicas(b, durability.value, place, view.of(b)) as system, observed(system) as servers:
+            step = view.of(b)
+            with (
+                temporary_replicas(b, durability.value, place, step, **settings) as system,
+                observed(system) as servers,
+            ):
                 try_options(system, also or ())
-                records += FileCreationBenchmark(system, servers, timing, view.of(b), view.progress).in_turns(
-                    variants, clients
-                )
-        out.finish(document("creates", records), COLUMNS, view, plot_to)
+                if separate_mounts:
+                    ours = many_mounts.qunfs_mounts(system, servers, variants)
+                    records += many_mounts.in_turns([*ours, *theirs], clients, timing, system.scratch, step)
+                else:
+                    benchmark = FileCreationBenchmark(system, servers, timing, step, view.progress)
+                    records += benchmark.in_turns(variants, clients)
+        columns = (*_MOUNTS_COLUMNS, *target_options.share_columns(records)) if separate_mounts else COLUMNS
+        out.finish(document("creates", records), columns, view, plot_to)
 
 
 COLUMNS: Final = (
@@ -76,4 +116,14 @@ COLUMNS: Final = (
     ("p50 us", field("latency_us", "p50", digits=0)),
     ("client us/op", field("client_cpu_us_per_op", digits=0)),
     ("trips/op", field("round_trips_per_op", digits=2)),
+)
+_MOUNTS_COLUMNS: Final = (
+    *COLUMNS[:2],
+    ("operation", field("operation")),
+    ("mounts", field("clients", digits=0)),
+    ("ops/s", throughput),
+    ("range", spread),
+    ("longest wait, ms", field("longest_wait_ms")),
+    ("fewest ops", field("fewest_operations", digits=0)),
+    ("trips/op", lambda one: number(one["round_trips_per_op"] or None)),
 )

@@ -53,6 +53,13 @@ RivalOption = Annotated[
         "--rival", metavar="NAME=DIR", help="Also measure another file system, in a scratch directory in DIR."
     ),
 ]
+RivalPidsOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="NAME=PIDS",
+        help="That rival's processes, such as 71,85. They and their children do not count as interference.",
+    ),
+]
 
 
 @dataclass(frozen=True, slots=True)

@@ -74,13 +74,7 @@ def work(
             metavar="NAME=COMMAND", help="For --reading: a shell command that mounts that rival's DIR at $MOUNTPOINT."
         ),
     ] = None,
-    rival_pids: Annotated[
-        list[str] | None,
-        typer.Option(
-            metavar="NAME=PIDS",
-            help="That rival's processes, such as 71,85. They and their children do not count as interference.",
-        ),
-    ] = None,
+    rival_pids: target_options.RivalPidsOption = None,
 ) -> None:
     """Run everyday programs on a tree of files.
 

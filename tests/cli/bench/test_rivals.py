@@ -1,5 +1,6 @@
 """Rivals, kinds of contents and delays in the same rounds."""
 
+import os
 import time
 from statistics import geometric_mean
 
@@ -48,6 +49,29 @@ def test_postmark_compares_delays_and_a_rival(place, other):
     assert far["share_of_disk"] == pytest.approx(far["ops_per_s"] / rival["ops_per_s"], rel=0.01)
 
 
+@needs_fuse
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_separate_mounts_share_a_directory_and_a_lock_beside_a_rival(place, other, tmp_path):
+    mount = f'disk=echo >>{tmp_path}/mounts && mount --bind {other} "$MOUNTPOINT"'
+    records = result(
+        "creates", "--separate-mounts", "--faults", 0, "--clients", "1,2", "--seconds", 0.3, "--warm-up", 0,
+        "--attempts", 1, "--rival", f"disk={other}", "--rival-mount", mount, "--in", place,
+    )["results"]  # fmt: skip
+    assert [(one["operation"], one["clients"], one["variant"]) for one in records] == [
+        (operation, count, name) for operation in ("create", "lock") for count in (1, 2) for name in ("fuse", "disk")
+    ]
+    assert (tmp_path / "mounts").read_text() == "\n\n"
+    for ours, disk in zip(records[::2], records[1::2], strict=True):
+        assert ours["contents"] == "replicated"
+        ratio = pytest.approx(ours["ops_per_s"] / disk["ops_per_s"], rel=0.01) if disk["ops_per_s"] else None
+        assert ours["share_of_disk"] == ratio
+    for one in records:
+        assert one["fewest_operations"] * one["clients"] <= one["operations"]
+        assert one["longest_wait_ms"] * 1001 >= one["latency_us"]["max"]
+        if one["operation"] == "lock":  # Holders exclude each other for 1 ms each.
+            assert one["operations"] <= 300
+
+
 @pytest.mark.parametrize("tcp", ["", "1"])
 def test_neither_replica_nor_block_server_answers_before_the_delay(place, monkeypatch, tcp):
     monkeypatch.setenv("QUNFS_TCP", tcp)
@@ -76,6 +100,8 @@ def test_neither_replica_nor_block_server_answers_before_the_delay(place, monkey
         ("work --rival passthrough=x", 2, "is taken"),
         ("postmark --rival a=x --rival a=y", 2, "is taken"),
         ("work --rival a=missing", 1, "name a directory that you can write to"),
+        ("creates --rival a=x --rival-mount a=true", 2, "--separate-mounts"),
+        ("creates --separate-mounts --rival a=x", 2, "--rival-mount"),
         ("work --delay nan", 2, "is not a duration"),
         ("work --delay 1h", 2, "from 0 to"),
         ("work --files 5", 2, "is for the step postmark"),

@@ -1,0 +1,92 @@
+"""Measure many mounts that create files in one directory or take one lock, with one client process on each."""
+
+import contextlib
+import os
+import secrets
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from itertools import chain, product
+from pathlib import Path
+from typing import NamedTuple
+
+from qunfs.bench.harness.clients import ClientProcessGroup, client_processes
+from qunfs.bench.harness.cpu_usage import cpu_s
+from qunfs.bench.harness.mounting import NOT_COUNTED, mounted_with, traffic
+from qunfs.bench.harness.result_format import Figures, per, record, significant
+from qunfs.bench.harness.rounds import blamed_on, in_rounds
+from qunfs.bench.harness.runs import Servers, Tell, Timing, look, loops, undisturbed
+from qunfs.bench.harness.targets import BenchmarkTarget, adjust_disturbance, mounts_of, processes_behind, set_shares
+from qunfs.bench.system import System, command_line
+from qunfs.bench.workloads.metadata import many_mounts_client
+from qunfs.bench.workloads.work.reading import ReaderMount
+from qunfs.protocol.model.errors import LocalError
+
+
+class Mounts(NamedTuple):
+    """A file system under test, the path of its scratch directory on each mount, and the mounts' PIDs."""
+
+    place: BenchmarkTarget
+    tops: Sequence[Path]
+    pids: Sequence[int]
+
+
+def qunfs_mounts(system: System, servers: Servers, variants: Mapping[str, str]) -> Iterator[list[ReaderMount]]:
+    """Yield the mount commands for each set of mount options.  The cluster's clients are divided among the sets."""
+    with mounted_with(system, ""):
+        (root := system.mountpoint / "shared").mkdir()
+    mount = f'{shlex.join(command_line(system, "mount"))} "$MOUNTPOINT"'
+    for index, place in enumerate(mounts_of(system, servers, variants)):
+        options, names = variants[place.configuration["variant"]], system.clients[index :: len(variants)]
+        commands = [f"{mount} {shlex.join(['--client', name, '-o', options])}" for name in names]
+        yield [ReaderMount(replace(place, root=root), command) for command in commands]
+
+
+def in_turns(
+    systems: Sequence[Sequence[ReaderMount]], counts: Sequence[int], timing: Timing, scratch: Path, step: Tell
+) -> list[Figures]:
+    """Return a result record for each operation, number of mounts and file system.  Raises LocalError."""
+    with contextlib.ExitStack() as stack:
+        mounted = []
+        for commands in systems:
+            step(what := f"mounting {commands[0].place.configuration['variant']}")
+            with blamed_on(what):
+                tops, pids = zip(*[stack.enter_context(one.mounted(scratch)) for one in commands], strict=True)
+            mounted.append(Mounts(commands[0].place, tops, list(chain(*pids))))
+        tasks = [{"mount": index} for index in range(max(counts))]
+        clients = stack.enter_context(client_processes(many_mounts_client.__name__, tasks, scratch))
+        others = processes_behind([replace(one.place, pids=[*one.place.pids, *one.pids]) for one in mounted])
+
+        def turn(mounts: Mounts, operation: str, count: int, _round: int) -> list[Figures]:
+            once = partial(_run, mounts, operation, clients.first(count), timing, others)
+            load = {"workload": "mounts", "operation": operation, "clients": count, "processes": count}
+            return [record(mounts.place.configuration | load, [undisturbed(once, timing.attempts, step)])]
+
+        def set_ratios(records: Sequence[Figures]) -> None:
+            set_shares([one.place.configuration for one in mounted], [one["runs"][0] for one in records])
+
+        records: list[Figures] = []
+        for operation, count in product(("create", "lock"), counts):
+            names = [f"{one.place.configuration['variant']}, {operation}s by {count}" for one in mounted]
+            turns = [partial(turn, one, operation, count) for one in mounted]
+            records += in_rounds(timing.repeat, list(zip(names, turns, strict=True)), step, set_ratios)
+        return records
+
+
+def _run(mounts: Mounts, operation: str, clients: ClientProcessGroup, timing: Timing, others: Sequence[int]) -> Figures:
+    """Run the clients once, in a new directory or on a new file.  Costs per operation include the warm-up."""
+    name, servers = secrets.token_hex(8), mounts.place.servers
+    shared = mounts.tops[0] / name
+    (shared.mkdir if operation == "create" else shared.touch)()
+    clients.ask({"operation": operation, "paths": [str(top / name) for top in mounts.tops]})
+    before, before_s = look(servers.pids(), servers.ask()), sum(map(cpu_s, mounts.pids))
+    figures, ended = loops(servers, clients, timing, others=others)
+    totals = traffic(before, look(servers.pids(), servers.ask()), servers.q)
+    totals["client_cpu_us"] = (sum(map(cpu_s, mounts.pids)) - before_s) * 1e6
+    if operation == "create" and (listed := len(os.listdir(shared))) != ended.done:
+        raise LocalError(f"a directory lists {listed} names after {ended.done} creates")
+    figures |= {f"{cost}_per_op": per(total, ended.done) for cost, total in totals.items()} | NOT_COUNTED
+    figures["longest_wait_ms"] = significant(max(chain(ended.latencies_ns, *ended.overdue_ns), default=0) / 1e6)
+    figures["fewest_operations"] = min(map(len, ended.each_ns))
+    return adjust_disturbance(mounts.place, figures)
