@@ -12,12 +12,14 @@ import math
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 
+from qunfs.locks import poll_pacing
 from qunfs.locks.claim_validity import ClaimObservation, ClaimValidity
 from qunfs.locks.claims import Claim, FileClaims
 from qunfs.locks.competing_claims import CompetingClaims
 from qunfs.locks.errors import LockLost, LocksUnavailable
 from qunfs.locks.interfaces import ClockReading
 from qunfs.locks.locker_state import LockerState
+from qunfs.locks.poll_pacing import BEHIND_MAX_S, PollPacing
 from qunfs.locks.ranges import EVERYTHING, Lock, Span, covers, distinct, including, outline
 from qunfs.locks.table import LockTable, Request
 from qunfs.objects.codes import nfsstat3
@@ -33,10 +35,13 @@ COMPANY_S: Final = 2.0
 """How long after another client was seen locking a file only the needed ranges are claimed, not the whole file."""
 BUSY_S: Final = 2.0
 """Interval at which a mount answers other clients' requests for its locks while it flushes or refreshes the file."""
-POLL_FIRST_S: Final = 0.002
-POLL_MAX_S: Final = 0.1
+POLL_FIRST_S: Final = poll_pacing.POLL_FIRST_S
+POLL_MAX_S: Final = poll_pacing.POLL_MAX_S
 RETRY_S: Final = 1.0
-_POLL_GROWTH: Final = 1.3
+_RELOCK_S: Final = 0.005
+"""How long an unlock waits to share its update with the next request, if the last request has come as soon."""
+_YIELD_S: Final = 0.5
+"""How long a locker that has had its turn on a full file leaves its slot to others."""
 
 _REMEDY: Final = "-o locallocks keeps locks within a mount"
 _REFUSALS: Final = {
@@ -76,13 +81,15 @@ class ClaimKeeper:
         """Number of pending requests to discard uncommitted writes."""
         self._reliance = ClaimValidity(shared.bell, self._runtime.now())
         self._used, self._contended_at = self._runtime.now().monotonic, -math.inf
-        self._poll_s = POLL_FIRST_S
+        self._pacing, self._relocks, self._left = PollPacing(), False, -math.inf
         self._wake = self._runtime.signal()
 
     # --- called by the locker; these methods never block --------------------------------------------------------------
 
     def add(self, request: Request) -> None:
-        self._who, self._poll_s = request.credentials, POLL_FIRST_S
+        self._who = request.credentials
+        self._relocks = self._is_contended() and not self._is_unused_for(_RELOCK_S)
+        self._pacing.restart()
         self.table.requests.append(request)
         if any(lock.owner == request.lock.owner for lock in self.table.lost):
             self.table.end(request, error=LockLost())
@@ -138,6 +145,10 @@ class ClaimKeeper:
     def is_troubled(self) -> bool:
         """Return whether another client's request is unanswered, a lock is lost, or writes are to be discarded."""
         return self._reliance.is_rung() or bool(self.table.lost) or self.is_discarding()
+
+    def needs_mailbox(self) -> bool:
+        """Return whether recalls must be noticed at once.  A claim that only waits sees them in its polls."""
+        return self.claim is not None and (bool(self.claim.held) or not self._free_requests())
 
     def is_discarding(self) -> bool:
         return self._discards > 0
@@ -262,10 +273,14 @@ class ClaimKeeper:
         return self.table.is_empty() and self._runtime.now().monotonic >= self._used + seconds
 
     def _pause(self) -> float:
-        if self._free_requests():
-            self._poll_s = min(POLL_MAX_S, self._poll_s * _POLL_GROWTH)
-            return self._poll_s
-        return COMPANY_S if self.claim is None else LINGER_S
+        requests, rivals = self._free_requests(), self._rivals
+        if not requests:
+            return COMPANY_S if self.claim is None else LINGER_S
+        if rivals.leave_no_room and self._can_wait():
+            is_silent = any(one.answered < one.asked for one in rivals.blocking(requests[0]))
+            return BEHIND_MAX_S if is_silent else self._pacing.outside(self._shared.new_name())
+        ahead = min(rivals.ahead_of(request, self.claim) for request in requests)
+        return self._pacing.behind(ahead, self._runtime.now().monotonic)
 
     def _free_requests(self) -> list[Request]:
         """Return the requests that no local lock blocks."""
@@ -281,17 +296,27 @@ class ClaimKeeper:
         if self.is_discarding():
             await self._discard()
             return False
+        if self._expects_request():
+            self._relocks = False
+            await self._wake.wait(_RELOCK_S)
+            return False
         requests = self._free_requests()
         if self._must_reread(requests):
             await self._send_and_grant(self._claims.look(self.obj, self._who))
-        if self._is_outdated():
+        if self._must_publish():
             await self._publish()
         has_acted = await self._resolve_conflicts([request for request in requests if not request.is_done])
-        return not has_acted and (self._rivals.leave_no_room or not self._is_outdated())
+        return not has_acted and not self._must_publish()
+
+    def _expects_request(self) -> bool:
+        return self._relocks and self.table.is_empty() and self._is_outdated()
+
+    def _must_publish(self) -> bool:
+        return not self._rivals.leave_no_room and self._is_outdated()
 
     def _must_reread(self, requests: Sequence[Request]) -> bool:
         may_inherit = self._shared.in_grace and self.claim is None
-        return self._reliance.is_rung() or (bool(requests) and (may_inherit or not self._is_outdated()))
+        return self._reliance.is_rung() or (bool(requests) and (may_inherit or not self._must_publish()))
 
     async def _discard(self) -> None:
         due, losers, obj = self._discards, set(self.losers), 0 if self._spares_file else self.obj
@@ -332,7 +357,8 @@ class ClaimKeeper:
             return self._shared.is_closing or self._is_unused_for(IDLE_S)
         if claim.answered < claim.asked or not claim.is_exact or not (claim.held or claim.wanted or self._lingers()):
             return True
-        return set(claim.held) != set(self._to_hold()) or set(claim.wanted) != set(self._to_want())
+        is_same = set(claim.held) == set(self._to_hold()) and set(claim.wanted) == set(self._to_want())
+        return bool(claim.offered) or not is_same
 
     def _lingers(self) -> bool:
         return not (self._must_withdraw or self._shared.is_closing or self._is_unused_for(LINGER_S))
@@ -348,13 +374,28 @@ class ClaimKeeper:
         self._rivals.ask_anew([span for span in wanted if old is None or span not in old.wanted])
         name, answered = (shared.new_name(), 0) if old is None else (old.name, old.asked)
         claim = Claim(name, 0, answered, True, shared.label, held, wanted, queued, lingers=self._lingers())
+        if old is not None and not held and self._must_make_room(old):
+            claim, self._left = claim._replace(wanted=(), lingers=False), self._runtime.now().monotonic
         self._is_greedy, self._spent = bool(wanted) and not self._is_contended() and shared.has_room(), held
         keeps_all = old is not None and all(covers(held, span) for span in old.held)
         publishing = self._claims.publish(self.obj, claim, self._who, old is None, self._is_greedy, keeps_all=keeps_all)
         view = await self._send_and_grant(publishing, claim)
-        self._rivals.leave_no_room = view.status is nfsstat3.NFS3ERR_NOSPC
+        if old is not None and not keeps_all:
+            self._pacing.released(self._runtime.now().monotonic)
         if view.status is nfsstat3.NFS3ERR_INVAL:
             self.lose()
+        elif old is None and self.claim is not None:
+            self._pacing.admitted()
+
+    def _must_make_room(self, old: Claim) -> bool:
+        """Return whether a claim that has had its turn must end, because others may be waiting for its slot."""
+        return bool(old.held) and not self._rivals.admit(old.name, old.name) and self._can_wait()
+
+    def _yields(self, now: float) -> bool:
+        return now < self._left + _YIELD_S and bool(self._rivals.claims) and self._can_wait()
+
+    def _can_wait(self) -> bool:
+        return all(request.waits for request in self._free_requests())
 
     def _must_settle(self, old: Claim, held: Sequence[Span]) -> bool:
         return bool(self.users) and not self._must_withdraw and not all(covers(held, span) for span in old.held)
@@ -460,6 +501,7 @@ class ClaimKeeper:
         """
         sent, rings, who = self._runtime.now(), self._reliance.rings, self._who
         view = await operation
+        self._pacing.timed(self._runtime.now().monotonic - sent.monotonic)
         self._accepted_credentials = who
         self._shared.bell.vouch(who)
         known = published or self.claim
@@ -485,6 +527,9 @@ class ClaimKeeper:
     def _note_others(self, others: Sequence[Claim]) -> None:
         now = self._runtime.now().monotonic
         self._rivals.saw(others, now)
+        self._rivals.leave_no_room = self.claim is None and (
+            self._yields(now) or not self._rivals.admit(self._shared.place)
+        )
         if others or (self.claim is not None and self.claim.answered < self.claim.asked):
             self._contended_at, self._is_alone, self._is_greedy = now, False, False
 
@@ -507,21 +552,24 @@ class ClaimKeeper:
             view = await self._send_and_grant(claims.revoke(self.obj, claim, self._who))
             return view.status is not nfsstat3.NFS3ERR_ACCES
         for request in waiting:
+            for claim in filter(self._rivals.probes.is_late, self._rivals.offered(request)):
+                return (await self._ask(claim, ())).status is nfsstat3.NFS3_OK
             for claim in self._rivals.blocking(request):
                 if number := self._rivals.probes.unanswered(claim):
                     self._runtime.tell(f"object {self.obj:x}: revoking the locks of {claim.label!r}: it does not reply")
                     await self._send_and_grant(claims.revoke(self.obj, claim, self._who, unless_answered=number))
                     return True
-                if self._rivals.probes.is_due(claim, request, now):
+                if self._rivals.probes.is_due(claim, request, now, len(self._rivals.claims) > 1):
                     await self._ask(claim, waiting)
                     return True
         return False
 
-    async def _ask(self, claim: Claim, requests: Sequence[Request]) -> None:
+    async def _ask(self, claim: Claim, requests: Sequence[Request]) -> FileClaims:
         view = await self._send_and_grant(self._claims.ask(self.obj, claim, self._who))
         asked = view.named(claim.name)
         if asked is not None and view.status is nfsstat3.NFS3_OK:
             self._rivals.probes.asked(asked)
-            self._poll_s = POLL_FIRST_S
+            self._pacing.restart()
             for request in requests:
                 request.questions.setdefault(claim.name, asked.asked)
+        return view

@@ -2,6 +2,7 @@
 
 import contextlib
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import NamedTuple
 
 import msgpack
@@ -31,7 +32,7 @@ class Claim(NamedTuple):
     label: str = ""
     held: tuple[Span, ...] = ()
     wanted: tuple[Span, ...] = ()
-    """Requested byte ranges, which the replicas move to ``held`` as soon as they are free."""
+    """Requested byte ranges, which the replicas offer, or move to ``held``, as soon as they are free."""
     queued: tuple[Span, ...] = ()
     """Ranges that wait for other programs on the same mount or NFS server.  They are stored only for display."""
     access: bytes = b""
@@ -42,6 +43,23 @@ class Claim(NamedTuple):
     @property
     def client(self) -> int:
         return client_of(self.name)
+
+    @property
+    def offered(self) -> tuple[Span, ...]:
+        """The wanted ranges that are reserved for this claim.  Publishing it moves them to ``held``."""
+        return ()
+
+    @property
+    def is_absent(self) -> bool:
+        """True if the claim is empty since it missed an offer.  The replicas delete it when its slot is needed."""
+        return False
+
+
+class _ClaimWithOffer(Claim):
+    """A claim that has an offer, or has missed one.  Callers unpack a Claim, so it can get no more fields."""
+
+    offered: tuple[Span, ...] = ()
+    is_absent: bool = False
 
 
 class FileClaims(NamedTuple):
@@ -157,7 +175,12 @@ def _view(answer: bytes) -> FileClaims:
     return FileClaims(nfsstat3(status), access, changed_ns, tuple(_claim(name, row) for name, row in rows))
 
 
+@lru_cache(maxsize=256)  # Each poll returns all claims, and few of them are new.
 def _claim(name: bytes, row: bytes) -> Claim:
-    asked, answered, is_exact, label, *lists, access = msgpack.unpackb(row, use_list=False)
-    held, wanted, queued = (tuple(Span(*span) for span in spans) for spans in lists)
-    return Claim(name, asked, answered, is_exact, label.decode(errors="replace"), held, wanted, queued, access)
+    asked, answered, is_exact, label, *lists, access, offers, missed = (*msgpack.unpackb(row), (), 0)[:10]
+    held, wanted, queued, offered = (tuple(Span(*span) for span in spans) for spans in (*lists, offers))
+    claim = Claim(name, asked, answered, is_exact, label.decode(errors="replace"), held, wanted, queued, access)
+    if offered or missed:
+        claim = _ClaimWithOffer(*claim)
+        claim.offered, claim.is_absent = offered, not (held or wanted)
+    return claim

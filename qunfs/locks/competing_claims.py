@@ -8,7 +8,7 @@ from qunfs.locks.errors import LocksUnavailable
 from qunfs.locks.ranges import Kind, Lock, Span, in_the_way, lock_in_the_way
 from qunfs.locks.recall_tracker import RecallTracker, is_confirmed
 from qunfs.locks.table import LockTable, Request
-from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX
+from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX, admits
 
 _FULL: Final = f"too many mounts and servers lock one file: the limit is {CLIENT_CLAIMS_MAX} for each client"
 _TOO_MANY: Final = f"too many locked ranges: the limit is {HELD_MAX} while another mount or server also locks the file"
@@ -31,10 +31,28 @@ class CompetingClaims:
         self.probes.saw(claims, now)
 
     def blocking(self, request: Request) -> list[Claim]:
-        # The file has too many claims.  Any holder may be dead, and revoking it would free a slot.
-        if self.leave_no_room and not request.is_test:
-            return list(self.claims)
-        return [claim for claim in self.claims if in_the_way(claim.held, request.lock.span)]
+        span = request.lock.span
+        holders = [claim for claim in self.claims if claim.held and in_the_way(claim.held, span)]
+        if self.leave_no_room and not (request.is_test or holders or self.offered(request)):
+            return list(self.claims)  # Only a slot is lacking.  Any claim may be dead, and revoking it would free one.
+        return holders
+
+    def offered(self, request: Request) -> list[Claim]:
+        """Return the claims that have been offered a range which conflicts with a request."""
+        return [claim for claim in self.claims if claim.offered and in_the_way(claim.offered, request.lock.span)]
+
+    def admit(self, name: bytes, *beside: bytes) -> bool:
+        """Return whether the replicas would accept a new claim, beside these claims and the named ones."""
+        return admits([*beside, *(claim.name for claim in self.claims if not claim.is_absent)], name)
+
+    def ahead_of(self, request: Request, own: Claim | None) -> int:
+        """Return how many waiters will get a range before a waiting request.  Replicas serve them in order of name."""
+        span, first = request.lock.span, self.offered(request) or self.blocking(request)
+        if own is None or not first or not request.waits:
+            return 0
+        start = first[0].name
+        place = (own.name <= start, own.name)
+        return sum((one.name <= start, one.name) < place and bool(in_the_way(one.wanted, span)) for one in self.claims)
 
     def wanted(self) -> list[Span]:
         return [span for claim in self.claims for span in claim.wanted]
@@ -63,11 +81,13 @@ class CompetingClaims:
         confirmed = [claim for claim in blockers if is_confirmed(claim, request)]
         obstacle = lock_in_the_way((held for claim in confirmed for held in claim.held), span)
         request.is_blocked |= any(claim.is_exact for claim in blockers)
-        if self.leave_no_room and not request.is_test:
-            if len(confirmed) == len(blockers):
-                self._table.end(request, error=LocksUnavailable(_FULL))
-        elif obstacle is not None and not request.waits:
+        if obstacle is not None and not request.waits:
             self._table.end(request, _as_lock(request.lock.obj, obstacle))
+        elif not request.is_test and (self.offered(request) or (own is not None and span in own.offered)):
+            return
+        elif self.leave_no_room and not request.is_test:
+            if len(confirmed) == len(blockers) and not request.waits:
+                self._table.end(request, error=LocksUnavailable(_FULL))
         elif blockers and obstacle is None and len(confirmed) == len(blockers):
             if not self._may_become_clear(request, own):
                 self._table.end(request, error=LocksUnavailable(_TOO_ROUGH))

@@ -48,7 +48,7 @@ class Locker:
         self._runtime = runtime
         self._place = client.to_bytes(CLIENT_BYTES, "big") + place[:PLACE_BYTES]
         claims, numbers = ClaimClient(core, client), count()
-        self.bell: Final = RecallMailbox(claims, runtime, self._rung)
+        self.bell: Final = RecallMailbox(claims, runtime, self._rung, self._needs_mailbox)
         self._shared = LockerState(
             claims,
             runtime,
@@ -60,6 +60,7 @@ class Locker:
             lambda: len(self.keepers) <= KEPT_MAX,
             self._lost,
             has_removed,
+            place=self._place,
         )
         self._grace_credentials = Credentials(0, 0)
 
@@ -274,6 +275,9 @@ class Locker:
 
     def _must_listen(self) -> bool:
         return bool(self.keepers) or (self._shared.in_grace and not self._shared.is_closing)
+
+    def _needs_mailbox(self) -> bool:
+        return self._shared.in_grace or any(keeper.needs_mailbox() for keeper in self.keepers.values())
 
     def _rung(self, files: Sequence[int], is_all: bool) -> None:
         """Wake the per-file tasks of the files whose locks other clients want, or all if the list is incomplete."""

@@ -32,3 +32,5 @@ class LockerState:
     """True during the grace period, in which claims from before the restart are kept so that locks can be reclaimed."""
     troubled: set[int] = field(default_factory=set)
     """A superset of the files with a lost lock, or with another client's request for a lock still unanswered."""
+    place: bytes = b""
+    """The beginning of the names of this locker's claims."""

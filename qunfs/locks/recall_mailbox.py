@@ -17,6 +17,8 @@ LISTEN_S: Final = 0.2
 EAGER_S: Final = 0.02
 EAGER_FOR_S: Final = 1.0
 """How long the mailbox is polled at the shorter interval after a notification, since more are likely to follow."""
+_WAITING_S: Final = 10.0
+"""Interval between the polls of a locker that only waits.  They keep its count of revocations fresh."""
 _NOTHING_HEARD: Final = -1
 
 
@@ -24,11 +26,17 @@ class RecallMailbox:
     """The poller of the replicated object in which other clients ask for (recall) this client's lock claims.
 
     It calls ``rung`` with the files whose claims were recalled, and with whether that list is complete.  Only then does
-    it advance :attr:`heard`.
+    it advance :attr:`heard`.  It polls rarely while ``is_urgent`` returns False.
     """
 
-    def __init__(self, claims: ClaimClient, runtime: AsyncRuntime, rung: Callable[[Sequence[int], bool], None]) -> None:
-        self._claims, self._runtime, self._rung = claims, runtime, rung
+    def __init__(
+        self,
+        claims: ClaimClient,
+        runtime: AsyncRuntime,
+        rung: Callable[[Sequence[int], bool], None],
+        is_urgent: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._claims, self._runtime, self._rung, self._is_urgent = claims, runtime, rung, is_urgent
         self.heard = LONG_AGO
         """Time before which all notifications have been passed to ``rung``."""
         self.revoked = 0
@@ -51,7 +59,8 @@ class RecallMailbox:
     async def _listen(self, is_needed: Callable[[], bool]) -> None:
         while is_needed():
             try:
-                await self.hear()
+                if self._is_urgent() or not self.heard.is_within(_WAITING_S, self._runtime.now()):
+                    await self.hear()
             except QunfsError as error:
                 self._runtime.tell(f"cannot check whether other clients need locks held here: {error}")
                 await self._runtime.signal().wait(EAGER_FOR_S)

@@ -9,10 +9,13 @@ is exact, label, held, wanted, queued, access).  Held, wanted and queued are lis
 owner, group, mode and extension, here as they were when the claim was made.  A claim's name begins with the number of
 its client.
 
+From protocol 15, a row may continue with (offered, missed).  *Offered* lists the wanted spans that are reserved for the
+claim until it publishes again or is recalled.  *Missed* is the time at which a recall withdrew its last offer, or 0.
+
 An answer is (status, the file's access, time of the last change if the file is unlinked, [(name, row)]).
 """
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 import msgpack
@@ -29,6 +32,7 @@ from qunfs.objects.unlinked_files import end_unless_claimed, last_of
 from qunfs.protocol.model.lease import holder_of
 from qunfs.protocol.model.operation import Context, MethodBody, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import QUEUES
 
 LOCK: Final = "lock."
 LOOK: Final = "lock.look"
@@ -56,6 +60,8 @@ HOST_BYTES_MAX: Final = 40
 RINGS_MAX: Final = 64
 """Maximum number of files listed in a client's recall mailbox, the object where requests for its locks are posted."""
 
+_ABSENT_NS: Final = 20_000_000_000
+"""How long the empty claim of a waiter that has missed an offer is kept, unless its slot is needed."""
 _EVERYTHING: Final = (ALL_KINDS, 0, END, True, 0, b"")
 _SPAN: Final = fields(int, int, int, bool, int, bytes)
 _PUBLISHING: Final = fields(bytes, bool, bool, bool, int, bool, bytes, tuple, tuple, tuple)
@@ -70,8 +76,14 @@ def excludes(one: tuple[Any, ...], other: tuple[Any, ...]) -> bool:
     return bool(one[1] < other[2] and other[1] < one[2] and (one[3] or other[3]) and one[0] & other[0])
 
 
+def admits(names: Collection[bytes], name: bytes) -> bool:
+    """Return whether a file with the named claims has room for one more of the client that ``name`` begins with."""
+    same = [other for other in names if other[:CLIENT_BYTES] == name[:CLIENT_BYTES]]
+    return len(names) < CLAIMS_MAX and len(same) < CLIENT_CLAIMS_MAX
+
+
 class _Claim:
-    __slots__ = ("access", "answered", "asked", "held", "is_exact", "label", "queued", "wanted")
+    __slots__ = ("access", "answered", "asked", "held", "is_exact", "label", "missed", "offered", "queued", "wanted")
 
     def __init__(self, row: bytes | None) -> None:
         values: Any = (0, 0, True, b"", (), (), (), b"") if row is None else msgpack.unpackb(row, use_list=False)
@@ -83,10 +95,28 @@ class _Claim:
         self.wanted: list[Any] = list(values[5])
         self.queued: list[Any] = list(values[6])
         self.access: bytes = values[7]
+        self.offered: list[Any] = list(values[8]) if len(values) > 8 else []
+        self.missed: int = values[9] if len(values) > 8 else 0
 
     def row(self) -> bytes:
         spans = (self.held, self.wanted, self.queued)
-        return pack((self.asked, self.answered, self.is_exact, self.label, *spans, self.access))
+        offer = (self.offered, self.missed) if self.offered or self.missed else ()
+        return pack((self.asked, self.answered, self.is_exact, self.label, *spans, self.access, *offer))
+
+    def take(self, span: tuple[Any, ...]) -> None:
+        self.wanted.remove(span)
+        self.held.append(span)
+
+    def accept(self) -> None:
+        """Take the offered ranges that are still wanted, and decline the others."""
+        for span in self.offered:
+            if span in self.wanted and len(self.held) < HELD_MAX:
+                self.take(span)
+        self.offered = []
+
+    def withdraw(self, now: int) -> None:
+        """Take back the offer.  The claim wants nothing until it publishes again, because its locker may be dead."""
+        self.wanted, self.offered, self.missed = [], [], max(1, now)
 
 
 class _FileLockState:
@@ -100,7 +130,9 @@ class _FileLockState:
         row = view.get(ATTRIBUTES_ROW) if is_valid(context.objects[0]) else None
         self.is_nameless = row is None
         self.access, self._changed = last_of(view) if row is None else (unpack_attributes(row).access, 0)
-        self.claims = {name: _Claim(packed) for name, packed in self._rows()}
+        self._offers = context.protocol >= QUEUES
+        rows = [] if takes is NO_ARGUMENT else self._rows()  # A query only passes the rows on.
+        self.claims = {name: _Claim(packed) for name, packed in rows}
 
     def _rows(self) -> list[tuple[bytes, bytes]]:
         rows = self._view.scan(CLAIM_ROWS, AFTER_CLAIM_ROWS) if self.access else ()
@@ -110,27 +142,39 @@ class _FileLockState:
         return bool(self.access and door_of(self.access, context.credentials))
 
     def has_room(self, name: bytes) -> bool:
-        same = [other for other in self.claims if other[:CLIENT_BYTES] == name[:CLIENT_BYTES]]
-        return len(self.claims) < CLAIMS_MAX and len(same) < CLIENT_CLAIMS_MAX
+        return admits(self.claims, name)
+
+    def drop_absent(self, sender: bytes, now: int) -> None:
+        """Delete the empty claims of waiters that have missed an offer long ago, or whose slots the sender needs."""
+        is_short = sender not in self.claims and not self.has_room(sender)
+        for name, claim in list(self.claims.items()):
+            is_absent = claim.missed and name != sender and not (claim.held or claim.wanted)
+            if is_absent and (is_short or claim.missed + _ABSENT_NS < now):
+                self.drop(name)
 
     def is_free(self, span: tuple[Any, ...], name: bytes) -> bool:
-        """Return whether a byte range conflicts with no range held by a lock claim other than ``name``."""
+        """Return whether a byte range conflicts with no range held by, or offered to, a claim other than ``name``."""
         for other, claim in self.claims.items():
             if other != name:
-                for held in claim.held:
+                for held in claim.held + claim.offered if claim.offered else claim.held:
                     if excludes(span, held):
                         return False
         return True
 
     def serve(self, last: bytes) -> None:
-        """Grant every requested range that is free.  Claims are served round-robin by name, starting after ``last``."""
+        """Offer every requested range that is free.  Claims are served round-robin by name, starting after ``last``.
+
+        The claim ``last`` gets its ranges outright.  So does one that has missed an offer, or a slow one would starve.
+        """
         names = sorted(self.claims)
         for name in [one for one in names if one > last] + [one for one in names if one <= last]:
             claim = self.claims[name]
             for span in list(claim.wanted):
-                if len(claim.held) < HELD_MAX and self.is_free(span, name):
-                    claim.wanted.remove(span)
-                    claim.held.append(span)
+                if len(claim.held) < HELD_MAX and span not in claim.offered and self.is_free(span, name):
+                    if self._offers and name != last and not claim.missed:
+                        claim.offered.append(span)
+                    else:
+                        claim.take(span)
 
     def drop(self, name: bytes) -> None:
         del self.claims[name]
@@ -160,7 +204,7 @@ def look(views: Mapping[int, ObjectView], context: Context) -> bytes:
 
 @REGISTRY.update(PUBLISH)
 def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-    """Create or replace one of the caller's lock claims, then grant the requested byte ranges that are free.
+    """Create or replace one of the caller's lock claims, accept its offer, and serve the requests for free ranges.
 
     The argument is (name, is new, is greedy, lingers, answered, is exact, label, held, wanted, queued).
 
@@ -174,6 +218,7 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
         raise ValueError("not a name of the caller's")
     if len(label) > LABEL_BYTES_MAX:
         raise ValueError("too long a label")
+    file.drop_absent(name, context.client_time)
     if name not in file.claims:
         status = _admission(file, context, name) if is_new else nfsstat3.RETRY
         if status is not nfsstat3.NFS3_OK:
@@ -185,6 +230,9 @@ def publish(views: Mapping[int, ObjectView], context: Context) -> bytes | Method
     claim.wanted, claim.queued, claim.label = _spans(wanted, WANTED_MAX), _spans(queued, WANTED_MAX), label
     if False in [span in before or file.is_free(span, name) for span in claim.held]:
         return file.refusal(nfsstat3.NFS3ERR_INVAL)
+    if before and answered <= claim.answered:  # An answer to a recall may have been sent before the grant.
+        claim.missed = 0
+    claim.accept()
     claim.is_exact = is_exact and answered >= claim.answered
     claim.answered = max(claim.answered, min(answered, claim.asked))
     if is_greedy and len(file.claims) == 1:
@@ -206,7 +254,7 @@ def ask(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFail
     """Recall the named lock claim: ask its holder to give up the byte ranges that it has not really locked.
 
     This increments the claim's recall count, and posts a notification to the mailbox object that its client polls.  The
-    operation's objects are the file and that mailbox.
+    operation's objects are the file and that mailbox.  An offer to the claim is withdrawn, and passes to the next.
     """
     name, file = context.argument, _FileLockState(views, context, _NAME, 2)
     if not file.may_open(context):
@@ -214,6 +262,9 @@ def ask(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFail
     if name not in file.claims:
         return file.refusal(nfsstat3.RETRY)
     file.claims[name].asked += 1
+    if file.claims[name].offered:
+        file.claims[name].withdraw(context.client_time)
+        file.serve(name)
     _ring(views[mailbox_of(client_of(name))], context.objects[0], 0)
     return file.write(context.client_time)
 

@@ -18,9 +18,10 @@ from concurrent.futures import ThreadPoolExecutor, wait
 import pytest
 
 from qunfs.cluster.config_updates import add_client
-from qunfs.host import mounts
+from qunfs.host import mounts, processes
 from tests.locks import holder
-from tests.support.programs import QUNFS, stopped
+from tests.support.clusters import mounted
+from tests.support.programs import QUNFS, skip_without_fuse, stopped
 from tests.support.replicated_cluster import PATIENCE_S, opened, run, running
 from tests.support.syscalls import refused
 
@@ -115,6 +116,24 @@ def test_a_wait_ends_by_a_signal_or_with_the_holder(paths, side):
 def test_a_counter(paths, how):
     together("count", [*paths, paths[0]], 10, how)
     assert paths[1].read_bytes() == b"30"
+
+
+def test_two_dozen_mounts_lose_no_count_beside_a_liar():
+    """They share one client's keys, so some must also wait for room for their claims."""
+    skip_without_fuse()
+    with running(1) as made, contextlib.ExitStack() as stack:
+        directory, paths = made.cluster.directory, [made.system.directory / f"crowd{at}" / "n" for at in range(24)]
+        processes.kill(made.cluster, 1)
+        processes.start_and_wait(made.cluster, [1], ["--kind", "wrong-answers"], module="qunfs.adversary.malevolent")
+        for path in paths:
+            path.parent.mkdir()
+            options = ("--client", made.name(0), "--contents", f"{path.parent}.contents")
+            stack.enter_context(mounted(directory, path.parent, *options))
+        paths[0].write_bytes(b"0")
+        together("count", paths, 5, "flock")
+        with opened(paths[0]) as fd:
+            fcntl.flock(fd, fcntl.LOCK_SH)
+            assert os.pread(fd, 20, 0) == b"120"
 
 
 def test_mapped_pages_and_the_size_go_with_the_lock(paths):

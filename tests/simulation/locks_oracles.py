@@ -50,6 +50,10 @@ def units(*spans: tuple) -> Units:
     )
 
 
+def offered(row: tuple) -> tuple:
+    return row[8] if len(row) > 8 else ()
+
+
 def clash(one: Units, other: Units) -> bool:
     return any((kind, cell, not writes) in other for kind, cell, writes in one)
 
@@ -264,6 +268,7 @@ class LocksJournal:
         if claims == before:
             return
         _check_claims(claims)
+        self.seen["offers withdrawn"] += any(len(row) > 8 and not row[5] for row in claims.values())
         for name in sorted(before.keys() - claims.keys()):
             self._gone(name)
         for attempt in self.held():
@@ -300,6 +305,8 @@ def _check_claims(claims: dict[bytes, tuple]) -> None:
         raise Violation(f"bounds: a file has {len(claims)} claims, {most} of one client")
     if any(len(row[4]) > HELD_MAX or len(row[5]) > WANTED_MAX for row in claims.values()):
         raise Violation("bounds: a claim has too many spans")
-    for one, other in itertools.combinations([units(*row[4]) for row in claims.values()], 2):
+    if any(span not in row[5] for row in claims.values() for span in offered(row)):
+        raise Violation("bounds: a claim is offered a span that it does not want")
+    for one, other in itertools.combinations([units(*row[4], *offered(row)) for row in claims.values()], 2):
         if clash(one, other):
-            raise Violation("exclusion: two claims hold spans that exclude each other")
+            raise Violation("exclusion: two claims hold or are offered spans that exclude each other")

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from tests.simulation.locks import LocksWorld
 
 MALLORY: Final = Credentials(666, 666)
-DEEDS: Final = ("breaking", "breaking", "squatting", "flooding", "grabbing", "posing", "trespassing")
+DEEDS: Final = ("breaking", "breaking", "squatting", "flooding", "grabbing", "posing", "trespassing", "nagging")
 
 
 class Intruder(Process):
@@ -58,6 +58,10 @@ class Intruder(Process):
             return False
         self.world.journal.forced.add(victim.name)
         return _is_ok(await self._claims.revoke(obj, victim, MALLORY))
+
+    async def _nagging(self, obj: int, victim: Claim | None) -> bool:
+        """It recalls a claim again and again, which withdraws any offer, perhaps while that is being accepted."""
+        return victim is not None and any([_is_ok(await self._claims.ask(obj, victim, MALLORY)) for _ in range(5)])
 
     async def _squatting(self, obj: int, _: Claim | None) -> bool:
         """It waits for everything, and never answers."""

@@ -1,0 +1,85 @@
+"""Decide how long a locker that waits for a range pauses between its polls of the file (docs/internals/locks.md).
+
+A waiter that oversleeps delays the others, and if they predicted from that delay they would oversleep more.  So a
+waiter trusts the length of its own last turn, and only a small share of what it observes.
+"""
+
+import math
+import random
+from typing import Final
+
+POLL_FIRST_S: Final = 0.0007
+POLL_MAX_S: Final = 0.1
+"""Shortest and longest pause of the waiter that is next."""
+BEHIND_MAX_S: Final = 1.0
+"""Longest pause of a waiter that is further back.  It must notice an offer before that is withdrawn."""
+_OUTSIDE_MIN_S: Final = 0.5
+_OUTSIDE_MAX_S: Final = 2.5
+_OUTSIDE_GROWTH: Final = 1.1
+_GROWTH: Final = 1.3
+_TURN_TRIPS: Final = 3
+"""Round trips that every turn needs: to see the offer, to accept it, and to return the range."""
+_OWN_SHARE: Final = 0.9
+_OBSERVED_SHARE: Final = 0.4
+_NEXT_SHARE: Final = 0.25
+"""The part of a turn that the next waiter pauses at least, since its polls compete with the holder's updates."""
+_UNUSUAL: Final = 4
+"""A turn that takes this many times as long as the last one says nothing about the next, and is not counted."""
+
+
+class PollPacing:
+    """The pauses of one locker on one file."""
+
+    def __init__(self) -> None:
+        self._poll_s, self._outside_s = POLL_FIRST_S, _OUTSIDE_MIN_S
+        self._trip_s, self._due = 0.0, -math.inf
+        """A low estimate of the round trip, and the end of the last pause."""
+        self._turn_s = self._mean_s = self._began = 0.0
+        """The length of this locker's last turn, the mean length of the turns in this wait, and when the wait began."""
+        self._first, self._ahead = -1, 0
+        """The number of waiters that were ahead when the wait began, and at the last poll."""
+        self._moved = self._step_s = 0.0
+        """When the number ahead last fell, and how long each of those turns took."""
+
+    def restart(self) -> None:
+        """Begin a new wait."""
+        self._poll_s, self._first = POLL_FIRST_S, -1
+
+    def timed(self, seconds: float) -> None:
+        """Record how long an operation took.  The estimate rises slowly, because contention delays some."""
+        self._trip_s = min(seconds, _GROWTH * self._trip_s + POLL_FIRST_S)
+
+    def released(self, now: float) -> None:
+        """Record that a range has been returned.  If the locker has waited for it, that ends its turn."""
+        if self._due > -math.inf:
+            own_s = min(now - self._due, 2 * max(self._turn_s, _TURN_TRIPS * self._trip_s))
+            self._turn_s, self._due = min(self._mean_s, own_s), -math.inf
+
+    def behind(self, ahead: int, now: float) -> float:
+        """Return the pause of a waiter that has ``ahead`` others before it."""
+        if ahead > self._first:
+            self._first, self._began, self._moved = ahead, now, now
+        elif ahead < self._ahead:
+            step_s = (now - self._moved) / (self._ahead - ahead)
+            if step_s > _UNUSUAL * max(self._step_s, POLL_MAX_S / 2):
+                self._first, self._began = ahead, now
+            self._poll_s, self._moved, self._step_s = POLL_FIRST_S, now, step_s
+        self._ahead, self._poll_s = ahead, min(POLL_MAX_S, _GROWTH * self._poll_s)
+        self._mean_s = (now - self._began) / max(1, self._first - ahead)
+        turn_s = max(self._turn_s, _TURN_TRIPS * self._trip_s)
+        observed_s = _OBSERVED_SHARE * min(ahead * self._mean_s, now - self._began)
+        next_s = min(POLL_MAX_S, max(self._poll_s, _NEXT_SHARE * turn_s))
+        pause_s = min(BEHIND_MAX_S, max(next_s, _OWN_SHARE * ahead * turn_s, observed_s))
+        self._due = now + pause_s
+        return pause_s
+
+    def outside(self, seed: bytes) -> float:
+        """Return the pause of a waiter that has found no room for its claim.
+
+        It adapts until about every second poll finds room.  ``seed`` spreads out the waiters that have come together.
+        """
+        self._outside_s = min(_OUTSIDE_MAX_S, self._outside_s * _OUTSIDE_GROWTH)
+        return self._outside_s * random.Random(seed).uniform(0.25, 1.75)  # noqa: S311 - only spreads polls
+
+    def admitted(self) -> None:
+        self._outside_s = max(_OUTSIDE_MIN_S, self._outside_s / _OUTSIDE_GROWTH**2)

@@ -1,0 +1,299 @@
+"""Waiting for a lock costs little, however many wait.  These tests count operations in simulated time."""
+
+import dataclasses
+import errno
+import random
+from collections import Counter
+
+import pytest
+import trio
+
+from qunfs.locks.claims import Claim, ClaimClient
+from qunfs.locks.interfaces import ClockReading
+from qunfs.locks.ranges import EVERYTHING
+from qunfs.locks.recall_mailbox import RELY_S
+from qunfs.locks.recall_tracker import ASK_AGAIN_S, OFFER_S, SILENCE_S
+from qunfs.objects.locks import ASK, CLIENT_CLAIMS_MAX, HEAR, LOOK, PUBLISH, REVOKE
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.vfs.lock_coherence import TrioRuntime
+from tests.locks.lockers import TRIP_S, claims_on, fails, lock
+from tests.support import local_qu
+from tests.support.file_layers import ALICE
+
+pytestmark = pytest.mark.full
+
+HOLD_S = 0.001
+
+
+@pytest.fixture(autouse=True)
+def _repeatable(monkeypatch):
+    """Take the lockers' wall clocks from the simulated time, and their names from a seed."""
+    monkeypatch.setattr(TrioRuntime, "now", lambda _: ClockReading(trio.current_time(), int(trio.current_time() * 1e9)))
+    monkeypatch.setattr("os.urandom", random.Random(1).randbytes)
+
+
+class Crowd:
+    """Lockers that take one lock in a loop.  ``sent`` counts their operations, and ``waits`` has each one's waits."""
+
+    def __init__(self, sites, obj, nursery, hold_s=HOLD_S, think_s=0.0):
+        self.sent, self.waits, self.holder = counted(sites), {one: [] for one in sites}, None
+        for one in sites:
+            nursery.start_soon(self._loop, one, obj, hold_s, think_s)
+
+    async def _loop(self, one, obj, hold_s, think_s):
+        while True:
+            began = trio.current_time()
+            assert await one.take(lock(obj), wait=True)
+            assert self.holder is None
+            self.holder = one
+            self.waits[one].append(trio.current_time() - began)
+            await trio.sleep(hold_s)
+            self.holder = None
+            assert not one.locker.unlock(lock(obj))
+            if think_s:
+                await trio.sleep(think_s)
+
+    async def measure(self, seconds):
+        """Return the number of locks that are granted in the next seconds."""
+        for record in (self.sent, *self.waits.values()):
+            record.clear()
+        await trio.sleep(seconds)
+        return sum(map(len, self.waits.values()))
+
+
+def counted(sites):
+    sent = Counter()
+
+    def counting(send):
+        return lambda *calls: (sent.update([calls[0].method]), send(*calls))[1]
+
+    for one in sites:
+        one.link.query, one.link.update = counting(one.link.query), counting(one.link.update)
+    return sent
+
+
+async def queue_up(sites, obj):
+    """Give the first the lock, and return the requests of the others, which the replicas will serve in this order."""
+    assert await sites[0].take(lock(obj))
+    requests = [one.locker.request(lock(obj), ALICE, wait=True) for one in sites[1:]]
+    await trio.sleep(1)
+    return requests
+
+
+# --- rate, fairness and cost ------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("count", "client"), [(2, None), (3, None), (12, 9), (30, None)])
+async def test_a_lock_costs_the_same_however_many_wait(site, clock, nursery, count, client):
+    sites = [site(client) for _ in range(count)]
+    crowd, seconds = Crowd(sites, await sites[0].create(), nursery), 0.1 + count / 120
+    await trio.sleep(0.4 + count / 120)
+    locks, shares = await crowd.measure(seconds), [len(waits) for waits in crowd.waits.values()]
+    assert locks / seconds > 1 / (HOLD_S + 6 * TRIP_S)
+    assert max(shares) - min(shares) <= 1
+    assert crowd.sent[PUBLISH] < 2.1 * locks
+    assert crowd.sent[LOOK] < 5 * locks
+    assert crowd.sent[HEAR] < 0.2 * locks
+    assert crowd.sent[ASK] == 0
+
+
+@pytest.mark.parametrize(("count", "client"), [(24, 9), (100, None)])
+async def test_more_lockers_than_claims_all_get_their_turns(site, clock, nursery, count, client):
+    sites = [site(client) for _ in range(count)]
+    crowd = Crowd(sites, await sites[0].create(), nursery)
+    await trio.sleep(0.5)
+    locks = await crowd.measure(seconds := 0.25)
+    while not all(crowd.waits.values()):
+        await trio.sleep(0.25)
+        locks, seconds = sum(map(len, crowd.waits.values())), seconds + 0.25
+        assert seconds < 4
+    assert locks / seconds > 1 / (HOLD_S + 6 * TRIP_S)
+    assert crowd.sent[PUBLISH] < 2.5 * locks
+    assert crowd.sent[LOOK] + crowd.sent[HEAR] < 7 * locks
+    assert crowd.sent[ASK] == 0
+
+
+async def test_lockers_that_return_soon_do_not_keep_their_slots(site, clock, nursery):
+    sites = [site(9) for _ in range(CLIENT_CLAIMS_MAX + 2)]
+    crowd = Crowd(sites, await sites[0].create(), nursery, hold_s=0.2, think_s=0.006)
+    await crowd.measure(0.2 * 2.5 * len(sites))
+    assert all(crowd.waits.values())
+
+
+async def test_an_unlock_and_a_request_just_after_it_share_an_update(site, clock, nursery):
+    sites = [site() for _ in range(3)]
+    crowd = Crowd(sites, await sites[0].create(), nursery, think_s=TRIP_S)
+    await trio.sleep(0.3)
+    locks = await crowd.measure(0.3)
+    assert 0 < crowd.sent[PUBLISH] < 2.1 * locks
+
+
+async def test_waiters_share_their_recalls_and_rarely_poll_their_mailboxes(site, clock):
+    sites = [site() for _ in range(12)]
+    obj = await sites[0].create()
+    sent = counted(sites[1:])
+    await queue_up(sites, obj)
+    assert sent[ASK] == 1
+    sent.clear()
+    await trio.sleep(3 * ASK_AGAIN_S)
+    assert sent[ASK] <= 3
+    assert sent[HEAR] <= 2 * len(sites)
+
+
+async def test_nobody_recalls_a_waiter_that_has_just_got_the_lock(site, clock):
+    sites = [site() for _ in range(3)]
+    obj = await sites[0].create()
+    first, _ = await queue_up(sites, obj)
+    await trio.sleep(ASK_AGAIN_S + 1)
+    sent = counted(sites)
+    sites[0].locker.unlock(lock(obj))
+    assert await first.wait(1)
+    await trio.sleep(ASK_AGAIN_S - 1)
+    assert sent[ASK] == 0
+
+
+# --- offers -----------------------------------------------------------------------------------------------------------
+
+
+async def test_a_dead_waiter_delays_the_next_briefly_and_loses_nothing(site, clock):
+    holder, dead, last = sites = [site() for _ in range(3)]
+    obj = await holder.create()
+    late, request = await queue_up(sites, obj)
+    dead.link.is_up, sent = False, counted(sites)
+    holder.locker.unlock(lock(obj))
+    assert await request.wait(OFFER_S + 0.5)
+    assert await request.outcome() is None
+    dead.link.is_up = True
+    assert not await late.wait(2)
+    last.locker.unlock(lock(obj))
+    assert await late.outcome() is None
+    assert sent[REVOKE] == 0
+
+
+async def test_a_dead_waiter_refuses_nobody(site, clock):
+    holder, dead, other = site(), site(), site()
+    obj = await holder.create()
+    await queue_up([holder, dead], obj)
+    dead.link.is_up = False
+    holder.locker.unlock(lock(obj))
+    await trio.sleep(0.1)
+    with trio.fail_after(OFFER_S + 0.5):
+        assert await other.locker.test(lock(obj), ALICE).outcome() is None
+        assert await other.take(lock(obj))
+
+
+async def test_a_waiter_that_has_got_the_lock_keeps_it_through_a_stall(site, clock):
+    holder, stalled, _ = sites = [site() for _ in range(3)]
+    obj = await holder.create()
+    first, second = await queue_up(sites, obj)
+    holder.locker.unlock(lock(obj))
+    assert await first.outcome() is None
+    stalled.link.is_up = False
+    assert not await second.wait(RELY_S - 1)
+    assert stalled.locker.admits(ALICE.uid, obj)
+    assert not await second.wait(SILENCE_S - RELY_S)
+    stalled.link.is_up = True
+    assert not await second.wait(SILENCE_S)
+    assert not stalled.locker.unlock(lock(obj))
+
+
+async def test_an_offered_range_is_not_free(site, clock):
+    a, b, c = site(), site(), site()
+    obj = await a.create()
+    await queue_up([a, b], obj)
+    b.link.is_up = False
+    a.locker.unlock(lock(obj))
+    await trio.sleep(0.1)
+    claim = Claim(c.core.client.to_bytes(4, "big") + bytes(20), wanted=(EVERYTHING,))
+    view = await ClaimClient(c.core, c.core.client).publish(obj, claim, ALICE, is_new=True)
+    assert [(bool(one.offered), one.held) for one in view.claims] == [(True, ()), (False, ())]
+
+
+async def test_a_waiter_that_is_too_slow_for_offers_does_not_starve(site, clock, nursery):
+    slow, *others = [site() for _ in range(3)]
+    obj, update = await slow.create(), slow.link.update
+
+    async def slowly(call):
+        await trio.sleep(3 * OFFER_S)
+        return await update(call)
+
+    slow.link.update = slowly
+    Crowd(others, obj, nursery, hold_s=0.5)
+    await trio.sleep(1)
+    assert await slow.locker.request(lock(obj), ALICE, wait=True).wait(1.5 * SILENCE_S)
+
+
+async def test_the_claim_of_a_dead_waiter_does_not_stay(site, clock):
+    holder, dead, last = sites = [site() for _ in range(3)]
+    obj = await holder.create()
+    _, request = await queue_up(sites, obj)
+    dead.link.is_up = False
+    holder.locker.unlock(lock(obj))
+    await request.outcome()
+    last.core.state.now += int((SILENCE_S + 1) * 1e9)
+    last.locker.unlock(lock(obj))
+    await trio.sleep(1)
+    assert await claims_on(last, obj) == ()
+
+
+@pytest.mark.parametrize("protocol", [12, 14])
+async def test_older_protocols_make_no_offers(site, clock, monkeypatch, protocol):
+    monkeypatch.setattr(local_qu, "DEFAULT_LIMITS", dataclasses.replace(DEFAULT_LIMITS, protocol=protocol))
+    holder, first, _ = sites = [site() for _ in range(3)]
+    obj = await holder.create()
+    _, second = await queue_up(sites, obj)
+    first.link.is_up = False
+    holder.locker.unlock(lock(obj))
+    assert not await second.wait(SILENCE_S)
+    assert [bool(claim.held) for claim in await claims_on(holder, obj)] == [True, False]
+    assert await second.wait(ASK_AGAIN_S + 1)
+    assert await second.outcome() is None
+
+
+# --- more waiters than claims -----------------------------------------------------------------------------------------
+
+
+async def test_a_blocking_request_waits_for_room_and_recalls_only_the_holder(site, clock):
+    sites = [site(9) for _ in range(CLIENT_CLAIMS_MAX + 4)]
+    obj = await sites[0].create()
+    requests = await queue_up(sites[:-1], obj)
+    sent = counted(sites[1:])
+    assert not await requests[-1].wait(2 * ASK_AGAIN_S)
+    assert sent[ASK] <= 2
+    assert sent[PUBLISH] == 0
+    assert not await sites[-1].take(lock(obj))
+
+    async def finish(one, request):
+        assert await request.outcome() is None
+        one.locker.unlock(lock(obj))
+
+    sites[0].locker.unlock(lock(obj))
+    with trio.fail_after(5):
+        async with trio.open_nursery() as nursery:
+            for pair in zip(sites[1:-1], requests, strict=True):
+                nursery.start_soon(finish, *pair)
+
+
+async def test_a_blocking_request_waits_for_the_slot_of_a_shared_holder(site, clock):
+    *sites, last = [site(9) for _ in range(CLIENT_CLAIMS_MAX + 1)]
+    obj = await last.create()
+    for one in sites:
+        assert await one.take(lock(obj, shared=True))
+    await fails(last.take(lock(obj, shared=True)), errno.ENOLCK)
+    request = last.locker.request(lock(obj, shared=True), ALICE, wait=True)
+    assert not await request.wait(ASK_AGAIN_S + 3)
+    sites[0].locker.unlock(lock(obj))
+    assert await request.outcome() is None
+
+
+async def test_dead_waiters_give_up_their_slots(site, clock):
+    holder, last, *dead = [site()] + [site(9) for _ in range(CLIENT_CLAIMS_MAX + 1)]
+    obj = await holder.create()
+    await queue_up([holder, *dead], obj)
+    for one in dead:
+        one.link.is_up = False
+    holder.locker.unlock(lock(obj))
+    request = last.locker.request(lock(obj), ALICE, wait=True)
+    assert not await request.wait(3 * OFFER_S)
+    assert last.locker.keepers[obj].claim is not None
+    assert await request.outcome() is None

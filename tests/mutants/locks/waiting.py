@@ -1,0 +1,149 @@
+"""Broken rules of waiting, by their numbers."""
+
+from collections.abc import Callable
+from typing import Any
+
+from qunfs.locks import poll_pacing, recall_tracker
+from qunfs.locks.claim_keeper import ClaimKeeper
+from qunfs.locks.competing_claims import CompetingClaims
+from qunfs.locks.poll_pacing import PollPacing
+from qunfs.objects import locks
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+
+WHERE = "docs/internals/locks.md, waiting"
+RECALLS = "docs/internals/locks.md, recalls"
+TESTS = "tests/locks/test_waiting.py"
+DEAD = f"{TESTS}::test_a_dead_waiter_delays_the_next_briefly_and_loses_nothing"
+SHARED = f"{TESTS}::test_waiters_share_their_recalls_and_rarely_poll_their_mailboxes"
+ROOM = f"{TESTS}::test_a_blocking_request_waits_for_room_and_recalls_only_the_holder"
+
+
+@mutant("1: waiters sleep by their position", WHERE, f"{TESTS}::test_a_lock_costs_the_same_however_many_wait[12-9]")
+def all_waiters_poll_like_the_next() -> None:
+    """Each lock costs a query for each waiter."""
+    wrap(PollPacing.behind, lambda real, self, _, now: real(self, 0, now))
+
+
+@mutant("2: waiters rarely poll their mailboxes", WHERE, SHARED)
+def waiters_poll_their_mailboxes() -> None:
+    """Each waiter sends five more queries a second."""
+    returns(ClaimKeeper.needs_mailbox, True)
+
+
+@mutant("3: one update unlocks and asks", WHERE, f"{TESTS}::test_an_unlock_and_a_request_just_after_it_share_an_update")
+def unlocks_are_sent_at_once() -> None:
+    """A loop costs a third update for each lock."""
+    returns(ClaimKeeper._expects_request, False)
+
+
+@mutant("4: a waiter gets only an offer", WHERE, DEAD)
+def waiters_get_ranges_outright() -> None:
+    """A dead waiter stalls the others like a dead holder."""
+    locks.QUEUES = 1 << 16
+
+
+@mutant("4: from protocol 15", WHERE, f"{TESTS}::test_older_protocols_make_no_offers")
+def all_protocols_make_offers() -> None:
+    """Replicas of two releases diverge."""
+    locks.QUEUES = 0
+
+
+@mutant("4: an offer is reserved", WHERE, f"{TESTS}::test_an_offered_range_is_not_free")
+def offered_ranges_are_free() -> None:
+    """Two claims accept the same range."""
+
+    def is_free(self: Any, span: tuple, name: bytes) -> bool:
+        others = [claim for other, claim in self.claims.items() if other != name]
+        return not any(locks.excludes(span, held) for claim in others for held in claim.held)
+
+    replace(locks._FileLockState.is_free, is_free)
+
+
+@mutant("5: an offer is withdrawn", WHERE, DEAD)
+def offers_stay() -> None:
+    """A dead waiter stalls the others forever."""
+    returns(recall_tracker.RecallTracker.is_late, False)
+
+
+@mutant("5: but not twice", WHERE, f"{TESTS}::test_a_waiter_that_is_too_slow_for_offers_does_not_starve")
+def slow_waiters_get_offers_again() -> None:
+    """A distant mount never gets the lock."""
+
+    def forgetting(real: Callable[..., None], self: Any, now: int) -> None:
+        real(self, now)
+        self.missed = 0
+
+    wrap(locks._Claim.withdraw, forgetting)
+
+
+@mutant("5: the empty claim is deleted", WHERE, f"{TESTS}::test_the_claim_of_a_dead_waiter_does_not_stay")
+def dead_waiters_keep_their_claims() -> None:
+    """No locker is ever alone on the file again."""
+    locks._ABSENT_NS = 1 << 62
+
+
+@mutant("5: at once if its slot is needed", WHERE, f"{TESTS}::test_dead_waiters_give_up_their_slots")
+def dead_waiters_keep_their_slots() -> None:
+    """Their client's other mounts wait 20 s."""
+    returns(locks._FileLockState.has_room, True, inside=locks._FileLockState.drop_absent)
+
+
+@mutant(
+    "6: a blocking request waits for room",
+    WHERE,
+    f"{TESTS}::test_a_blocking_request_waits_for_the_slot_of_a_shared_holder",
+)
+def blocking_requests_fail_without_room() -> None:
+    """The seventeenth mount gets ENOLCK."""
+
+    def impatient(real: Callable[..., None], self: CompetingClaims, request: Any, own: object) -> None:
+        request.waits = request.waits and not self.leave_no_room
+        real(self, request, own)
+
+    wrap(CompetingClaims.judge, impatient)
+
+
+@mutant("6: by queries", WHERE, ROOM)
+def lockers_publish_without_room() -> None:
+    """Futile updates contend with the holders' own."""
+    replace(ClaimKeeper._must_reread, lambda self, _: setattr(self._rivals, "leave_no_room", False))
+
+
+@mutant("6: slots change hands", WHERE, f"{TESTS}::test_more_lockers_than_claims_all_get_their_turns[24-9]")
+def lockers_keep_their_slots() -> None:
+    """Sixteen mounts that lock in a loop starve the others."""
+    returns(ClaimKeeper._must_make_room, False)
+
+
+@mutant("6: and are not taken back", WHERE, f"{TESTS}::test_lockers_that_return_soon_do_not_keep_their_slots")
+def lockers_return_to_their_slots() -> None:
+    """The same, if they pause briefly between their locks."""
+    returns(ClaimKeeper._yields, False)
+
+
+@mutant("1: a long hold is not the rule", WHERE, ROOM)
+def long_holds_slow_the_polls() -> None:
+    """After one long hold, each handover takes a second."""
+    poll_pacing._UNUSUAL = 1 << 30
+
+
+@mutant("6: only claims in the way are recalled", WHERE, ROOM)
+def lockers_without_room_recall_all() -> None:
+    """Each waiter is recalled every 5 s."""
+    wrap(
+        CompetingClaims.blocking,
+        lambda real, self, request: list(self.claims) if self.leave_no_room else real(self, request),
+    )
+
+
+@mutant("4: waiters share their recalls", RECALLS, SHARED)
+def each_waiter_recalls() -> None:
+    """A holder answers each waiter every 5 s."""
+    replace(recall_tracker._shows_life, lambda old, new: new.held != old.held)
+
+
+@mutant("4: the 5 s count from holding", RECALLS, f"{TESTS}::test_nobody_recalls_a_waiter_that_has_just_got_the_lock")
+def new_holders_are_recalled() -> None:
+    """Each handover costs two more updates."""
+    replace(recall_tracker._shows_life, lambda old, new: new.answered > old.answered)
