@@ -15,8 +15,6 @@ SILENCE_S: Final = 20.0
 """Time without an answer to a recall after which a claim is revoked.  Its holder stops trusting it 5 s earlier."""
 ASK_AGAIN_S: Final = 5.0
 """Time for which a claim must have stayed the same, and answered nobody, before a waiting request recalls it."""
-_YIELD_S: Final = 0.5
-"""How long a waiter leaves the recall of an inexact claim to the lockers that have come before it."""
 OFFER_S: Final = 1.5
 """Time after which an offer that has not been accepted is withdrawn, by a recall."""
 EVASIONS_MAX: Final = 30
@@ -73,7 +71,8 @@ class RecallTracker:
         is_rough = claim.is_exact and in_the_way(claim.held, span) and not lock_in_the_way(claim.held, span)
         if not request.waits or is_rough:
             return claim.answered >= probe.own and not is_confirmed(claim, request)
-        return not probe.number and now >= probe.alive + (ASK_AGAIN_S if claim.is_exact else _YIELD_S * has_company)
+        is_first = not (claim.is_exact or has_company)  # Later waiters leave an inexact claim to the first.
+        return not probe.number and (is_first or now >= probe.alive + ASK_AGAIN_S)
 
     def is_late(self, claim: Claim) -> bool:
         """Return whether a claim has left an offer unaccepted for too long."""
