@@ -27,7 +27,7 @@ from tests.simulation.oracles import Violation
 from tests.simulation.servers import READ_WRITE, BenignServer
 from tests.simulation.volumes_oracles import VolumeJournal, VolumeOracles
 from tests.simulation.volumes_rogue import Accomplice, ConfinedRogue
-from tests.simulation.watched import Change, VersionAdded, WatchedReplica
+from tests.simulation.watched import Change, VersionAdded, WatchedReplica, replies_to
 from tests.simulation.world import ISOLATED, ROGUES
 from tests.support.file_work import HOW, Drawn, Tree, TreeWork, make_tree, status_of
 
@@ -132,7 +132,8 @@ class VolumeServer(BenignServer):
         oracles, client = self.world.oracles, origin.principal
         if changes:
             oracles.check_versions([(c.obj, c.lt, c.state) for c in changes if isinstance(c, VersionAdded)])
-        if origin.is_server or client not in oracles.confined or not sends or sends[0].origin != origin:
+        sends = replies_to(origin, payload, sends)
+        if origin.is_server or client not in oracles.confined or not sends:
             return
         rights = self.known_rights().get(client)
         is_stale = rights is not None and not rights.volume

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.limits import Limits
+from qunfs.protocol.model.messages import HEADER
 from qunfs.protocol.model.operation import Registry
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.admission import Rights
@@ -107,6 +108,11 @@ class WatchedStore(VersionStore):
         self.changes.append(HistoryChanged(obj, old, history))
 
 
+def replies_to(origin: Origin, payload: bytes, sends: Sequence[Send]) -> list[Send]:
+    """Return the messages that answer a request.  A step may also call waiters, even on the same connection."""
+    return [one for one in sends if one.origin == origin and one.payload[1 : HEADER.size] == payload[1 : HEADER.size]]
+
+
 class WatchedReplica(Replica):
     """A replica that reports what payloads change and are answered, when they are, be it after an object sync."""
 
@@ -137,7 +143,7 @@ class WatchedReplica(Replica):
         changes = self._changes_of.changes[before:]
         # what is refused is not counted
         if changes or self.counters["answered"] > answered or self._counted() == counted:
-            self._stepped(self.server, payload, changes, sends)
+            self._stepped(self.server, payload, changes, replies_to(origin, payload, sends))
         return sends
 
     def _counted(self) -> int:
