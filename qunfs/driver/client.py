@@ -23,7 +23,7 @@ from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.errors import Moved, NoRoom
 from qunfs.protocol.model.evidence import Finding
-from qunfs.protocol.model.messages import Chore, Reply, StatusQuery, StatusReply
+from qunfs.protocol.model.messages import Chore, Reply, StatusQuery, StatusReply, Watch
 from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Credentials, Registry
 from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem, ThresholdQuorums, mask_of
@@ -114,6 +114,10 @@ class QuClient(ClientNetworkDriver[Client]):
         self._client.wall_ns = WALL.now()
         return bool(await self._finish(self._client.submit_lease_flush(credentials, lease, time.monotonic())))
 
+    async def watch(self, obj: int, name: bytes) -> bool:
+        """Wait until a lock claim has probably stopped waiting, or 20 s.  Return False if the replicas cannot tell."""
+        return bool(await self._finish(self._client.submit_watch(Watch(obj, name), time.monotonic()), is_short=False))
+
     def fastest_query_s(self) -> float:
         """Return the duration of the fastest recent query to the replicas, or 0 before the first.
 
@@ -155,6 +159,10 @@ class QuClient(ClientNetworkDriver[Client]):
     def can_update(self, obj: int) -> bool:
         """Return whether an object's cached version histories allow an update without a read first."""
         return self._client.can_update(obj)
+
+    def is_crowded(self, obj: int) -> bool:
+        """Return whether other clients changed an object while this one last waited in the queue for it."""
+        return self._client.is_crowded(obj)
 
     async def _observed(self, kind: str, calls: Sequence[Call]) -> Any:
         """Run an operation, and report its outcome and duration to the observers."""

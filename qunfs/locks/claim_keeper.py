@@ -82,6 +82,7 @@ class ClaimKeeper:
         self._reliance = ClaimValidity(shared.bell, self._runtime.now())
         self._used, self._contended_at = self._runtime.now().monotonic, -math.inf
         self._pacing, self._relocks, self._left = PollPacing(), False, -math.inf
+        self._is_watching, self._gets_hints = False, shared.claims.can_watch
         self._wake = self._runtime.signal()
 
     # --- called by the locker; these methods never block --------------------------------------------------------------
@@ -279,8 +280,29 @@ class ClaimKeeper:
         if rivals.leave_no_room and self._can_wait():
             is_silent = any(one.answered < one.asked for one in rivals.blocking(requests[0]))
             return BEHIND_MAX_S if is_silent else self._pacing.outside(self._shared.new_name())
+        if self._await_hint() and all(one.waits and (one.is_blocked or rivals.offered(one)) for one in requests):
+            return BEHIND_MAX_S  # These polls only look for dead holders and waiters.
         ahead = min(rivals.ahead_of(request, self.claim) for request in requests)
         return self._pacing.behind(ahead, self._runtime.now().monotonic)
+
+    def _await_hint(self) -> bool:
+        """Have the replicas wake this task when the waiting claim changes.  Return whether they will."""
+        claim = self.claim
+        if not self._gets_hints or claim is None or not claim.wanted or self._is_outdated():
+            return False
+
+        async def watch() -> None:
+            try:
+                self._gets_hints = await self._claims.watch(self.obj, claim)
+            except QunfsError:
+                self._gets_hints = False
+            self._is_watching = False
+            self.wake()
+
+        if not self._is_watching:
+            self._is_watching = True
+            self._runtime.spawn(watch)
+        return True
 
     def _free_requests(self) -> list[Request]:
         """Return the requests that no local lock blocks."""

@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgpack
 
@@ -97,6 +97,8 @@ class ClaimClient:
 
     def __init__(self, core: QueryUpdate, client: int) -> None:
         self._core, self._client = core, client
+        self._watch = getattr(core, "watch", None)
+        self.can_watch: Final = self._watch is not None
 
     async def look_at(self, objects: Sequence[int], who: Credentials) -> list[FileClaims]:
         calls = [Call(LOOK, ((obj, type_of(obj)),), NO_ARGUMENT, who) for obj in objects]
@@ -133,6 +135,10 @@ class ClaimClient:
         """Revoke a claim, unless ``unless_answered`` is the number of a recall that its holder has answered by now."""
         beside = (mailbox_of(claim.client), revocation_list_of(claim.client))
         return await self._update(REVOKE, obj, (claim.name, unless_answered), who, beside)
+
+    async def watch(self, obj: int, claim: Claim) -> bool:
+        """Wait for a hint that a waiting claim has changed, or for a while.  Return False if there are no hints."""
+        return self._watch is not None and bool(await self._watch(obj, claim.name))
 
     async def hear(self, total: int, who: Credentials) -> MailboxReply:
         """Return the notifications, after the first ``total``, that this client's claims were recalled or revoked."""

@@ -172,6 +172,8 @@ class Procedures:
         """Callback that tells the Query/Update client of a removed object, so that it drops what it has cached."""
         self.can_update: Callable[[int], bool] = getattr(core, "can_update", lambda _: True)
         """Function that returns whether an object can be updated without first reading its version histories."""
+        self.is_crowded: Callable[[int], bool] = getattr(core, "is_crowded", lambda _: False)
+        """Function that returns whether other clients keep changing an object."""
         self.round_trip_s: Callable[[], float] = getattr(core, "fastest_query_s", lambda: 0.0)
         """Function that returns the round-trip time to the replicas, in seconds."""
         self._is_queued: Callable[[int], bool] = getattr(core, "is_queued", lambda _: False)

@@ -292,6 +292,15 @@ def revoke(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodF
     return file.write(context.client_time)
 
 
+def _awaited_row(view: ObjectView, client: int, name: bytes) -> bytes:
+    """Return the key of a client's own claim if that has nothing to do but wait, or else ``b""``."""
+    claim = _Claim(view.get(CLAIM_ROWS + name) if len(name) == NAME_BYTES and client_of(name) == client else None)
+    return CLAIM_ROWS + name if claim.wanted and not claim.offered and claim.answered == claim.asked else b""
+
+
+REGISTRY.awaited_row = _awaited_row
+
+
 @REGISTRY.query(HEAR)
 def hear(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """Read the caller's recall mailbox, which lists the files on which other clients need its lock claims.

@@ -397,7 +397,8 @@ class QuorumRpc:
 
     def _judge(self, phase: Phase, now: float) -> None:
         replies = phase.replies
-        if (replies < phase.sufficient and replies < len(phase.asked)) or phase.number not in self._phases:
+        is_early = replies < phase.sufficient and replies < len(phase.asked) and not phase.held_s
+        if is_early or phase.number not in self._phases:
             return
         phase.note_new()
         outcome = phase.judge(False)
@@ -463,7 +464,7 @@ class QuorumRpc:
             phase.shorten_hold(now)
         elif phase.replies > replies and not phase.is_for_one:
             self._record_reply_time(phase, server, now - asked_at, now)
-        if phase.replies >= phase.sufficient or phase.replies >= len(phase.asked):
+        if phase.replies >= phase.sufficient or phase.replies >= len(phase.asked) or phase.held_s:
             self._judge(phase, now)
 
     def _end_silence(self, server: int, now: float) -> None:

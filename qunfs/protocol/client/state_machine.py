@@ -23,11 +23,12 @@ from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.client.server_incarnations import Renewals
 from qunfs.protocol.client.update import update
 from qunfs.protocol.client.update_batching import Group, as_member, update_together
+from qunfs.protocol.client.watch import WATCH, watch
 from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.errors import MalformedMessage, Moved, OperationRefused, QunfsError
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
-from qunfs.protocol.model.messages import LivesReply, Type
+from qunfs.protocol.model.messages import LivesReply, Type, Watch
 from qunfs.protocol.model.operation import Call, Credentials, Registry
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import QuorumSystem
@@ -164,6 +165,10 @@ class Client:
         """Send a request to one server and return a ticket.  The completion's result is the server's reply."""
         return self._submit(ask(server, question), now)
 
+    def submit_watch(self, request: Watch, now: float) -> int:
+        """Start waiting for a hint, and return a ticket.  The completion's result is False if there are no hints."""
+        return self._submit(watch(self._context, request), now)
+
     def take_output(self) -> Output:
         """Return and clear the payloads to send and the completed operations."""
         output = self.rpc.outgoing, self.completions
@@ -190,6 +195,10 @@ class Client:
     def can_update(self, obj: int) -> bool:
         """Return whether the cached histories of an object allow an update without a read first."""
         return self._context.planner.method_views((obj,), frozenset()) is not None
+
+    def is_crowded(self, obj: int) -> bool:
+        """Return whether other clients changed an object while this one last waited in the queue for it."""
+        return obj in self._context.crowded
 
     def connected(self, server: int, now: float) -> None:
         """Handle a new connection to a server."""
@@ -341,7 +350,8 @@ class Client:
 
     def overdue(self, since: float) -> list[float]:
         """Return the start times of the unfinished operations that began at or before ``since``."""
-        return [work.began for work in self._works.values() if work.began <= since and not work.members]
+        works = [work for work in self._works.values() if work.phase is None or work.phase.name != WATCH]
+        return [work.began for work in works if work.began <= since and not work.members]
 
     # ---- running operations
 

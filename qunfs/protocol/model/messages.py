@@ -71,6 +71,7 @@ class Type(IntEnum):
     NEWS = 12
     HOLD = 13
     ENQUEUE = 14
+    WATCH = 15
     QUERY_REPLY = 17
     UPDATE_REPLY = 18
     STATUS_REPLY = 20
@@ -252,6 +253,16 @@ class Enqueue(NamedTuple):
 
     def pack(self, number: int) -> bytes:
         return _pack(Type.ENQUEUE, number, self)
+
+
+class Watch(NamedTuple):
+    """A request that gets an empty StatusReply when the sender's lock claim ``name`` stops waiting for a range."""
+
+    obj: int
+    name: bytes
+
+    def pack(self, number: int) -> bytes:
+        return _pack(Type.WATCH, number, self)
 
 
 class ClockQuestion(NamedTuple):
@@ -578,6 +589,7 @@ ToServer = (
     | Roll
     | AskTurns
     | Enqueue
+    | Watch
     | ClockQuestion
     | Begin
     | Recall

@@ -68,6 +68,7 @@ from qunfs.protocol.model.messages import (
     UpdateReply,
     Vouch,
     VouchReply,
+    Watch,
 )
 from qunfs.protocol.model.operation import Code, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import new_tuple
@@ -360,6 +361,11 @@ def _enqueue_untrusted(body: object) -> Enqueue:
     return Enqueue(tuple(objects), ticket, lot, hold_ms)
 
 
+def _watch_untrusted(body: object) -> Watch:
+    obj, name = _fields_untrusted(body, int, bytes)
+    return Watch(_object_untrusted(obj), name)
+
+
 def _clock_untrusted(body: object) -> ClockQuestion:
     _fields_untrusted(body)
     return ClockQuestion()
@@ -390,6 +396,7 @@ _TO_SERVER: Final[dict[int, Callable[[object], ToServer]]] = {
     int(Type.NEWS): _ask_news_untrusted,
     int(Type.HOLD): _hold_untrusted,
     int(Type.ENQUEUE): _enqueue_untrusted,
+    int(Type.WATCH): _watch_untrusted,
     int(Type.TURNS): _ask_turns_untrusted,
     int(Type.CLOCK): _clock_untrusted,
     int(Type.BEGIN): _begin_untrusted,

@@ -11,6 +11,7 @@ For a METHOD, ``Replica._update`` checks the request (:mod:`admission`, :mod:`cu
 
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from mypy_extensions import mypyc_attr
@@ -68,6 +69,7 @@ from qunfs.protocol.model.messages import (
     UpdateReply,
     Vouch,
     VouchReply,
+    Watch,
 )
 from qunfs.protocol.model.operation import Code, MethodClass, Operation, Registry
 from qunfs.protocol.model.packing import new_tuple
@@ -111,6 +113,7 @@ from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.reaping import RemovedObjectReaper
 from qunfs.protocol.replica.reaping_rule import due_before, take_missed_removals
 from qunfs.protocol.replica.replica_rebuild import answer_recall
+from qunfs.protocol.replica.row_watches import RowWatches
 from qunfs.protocol.replica.startup import Beginning, Stage, has_objects
 from qunfs.protocol.replica.time_slice_enforcement import TurnEnforcer
 from qunfs.protocol.replica.time_slicing import Turns
@@ -197,6 +200,7 @@ class Replica:
         self._holds = UpdatePauses()
         self._repair_rate = RepairRate()
         self._queue: ContentionQueue[Origin] = ContentionQueue()
+        self._watches: RowWatches[Send] = RowWatches()
         self._taking_turns = Turns()
         self._common_clock = CommonClock(server, quorums)
         self._turn_enforcer = TurnEnforcer(self._taking_turns, self._common_clock, self.patience)
@@ -336,6 +340,9 @@ class Replica:
             elif isinstance(message, Enqueue):
                 self._enqueue(origin, number, message, now)
                 reply = None
+            elif isinstance(message, Watch):
+                self._watch(origin, number, message)
+                reply = None
             elif isinstance(message, Roll):
                 reply = self._roll(origin, message, now).pack(number)
             elif isinstance(message, ChangeFeedRequest):
@@ -350,7 +357,19 @@ class Replica:
             sends += self._outgoing()
         if self._queue.to_call:
             sends += self._call_waiters(now)
+        if self._watches.due:
+            sends += self._watches.due
+            self._watches.due.clear()
         return sends
+
+    def _watch(self, origin: Origin, number: int, message: Watch) -> None:
+        obj, awaited_row, key = message.obj, self._registry.awaited_row, b""
+        if awaited_row is not None and self._rights_of(origin) is not None:
+            with suppress(VersionMissing):
+                key = awaited_row(
+                    self.store.open(obj, self.store.history(obj).head.src), origin.principal, message.name
+                )
+        self._watches.add(obj, key, Send(origin, _NO_SERVER, StatusReply({}).pack(number)))
 
     def _enqueue(self, origin: Origin, number: int, message: Enqueue, now: float) -> None:
         """Give the sender a place in the queue, unless turns are in force or clients may not know the queue."""
@@ -703,6 +722,9 @@ class Replica:
             return UpdateReply(Status.BUSY)
         if self._queue.fronts:
             self._queue.served(origin, candidate.objects, now, candidate.lt.time + 1)
+        if self._watches.rows:
+            for obj, view in views.items():
+                self._watches.written(obj, view.writes)
         redo: list[Redo] = [*views.values()]
         return self._accept(made, own, redo, run.answer, home=candidate.objects.index(operation.home))
 

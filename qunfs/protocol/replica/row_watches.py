@@ -1,0 +1,37 @@
+"""Tell a client when a row that it waits for is written, so that it need not poll (docs/internals/locks.md, "Waiting").
+
+The notice is only a hint to query the object.  So it needs no agreement, and may be lost.
+"""
+
+from collections import OrderedDict
+from collections.abc import Iterable
+from typing import Final, Generic, TypeVar
+
+_Request = TypeVar("_Request")
+
+WATCHES_MAX: Final = 65_536
+"""Maximum number of watches.  Each needs a stored row, but outlives one that this replica learns to be deleted."""
+
+
+class RowWatches(Generic[_Request]):
+    """The unanswered Watch requests at one replica, at most one for each row."""
+
+    def __init__(self) -> None:
+        self.rows: Final[OrderedDict[tuple[int, bytes], _Request]] = OrderedDict()
+        self.due: Final[list[_Request]] = []
+        """The requests that are to be answered.  The replica drains this list."""
+
+    def add(self, obj: int, key: bytes, request: _Request) -> None:
+        """Hold a request until a row is written.  Without a key, it is due at once."""
+        if not key:
+            self.due.append(request)
+            return
+        self.rows[obj, key] = request
+        if len(self.rows) > WATCHES_MAX:
+            self.rows.popitem(last=False)
+
+    def written(self, obj: int, keys: Iterable[bytes]) -> None:
+        """Make the requests for these rows due."""
+        for key in keys:
+            if (obj, key) in self.rows:
+                self.due.append(self.rows.pop((obj, key)))
