@@ -18,6 +18,7 @@ from qunfs.delegation.object_copies import split_report
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import FRESH_NS
 from qunfs.objects.ids import is_directory, type_of
+from qunfs.objects.locks import LOCK
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.repair_plan import Identity
@@ -315,6 +316,8 @@ class Holder(CachingClient):
     def _request_delegations(self, call: Call) -> None:
         """Count a completed update, then open a lease or request the delegation of an object that is changed often."""
         self.tenure.written_through += 1
+        if self._is_shared(call):
+            return
         if not self._lease_ticket and self.tenure.wants_lease(self._now, self._mode is Mode.ASYNC):
             self._lease_ticket = self._submit(self.tenure.hold(call.credentials, self._mode is Mode.ASYNC), self._now)
             self._own[self._lease_ticket] = self._lease_ended
@@ -325,6 +328,10 @@ class Holder(CachingClient):
         count = self._updates_of[call.home] = self._updates_of.get(call.home, 0) + 1
         if count >= TAKE_AFTER and count.bit_count() == 1:
             self._take(tuple([pair for pair in call.objects if pair[0] == call.home]), call.credentials)
+
+    def _is_shared(self, call: Call) -> bool:
+        """Return whether an update shows that others use its object too.  A delegation would make them all wait."""
+        return call.method.startswith(LOCK) or self.is_crowded(call.home)
 
     def _note_made(self, call: Call, answer: bytes) -> None:
         """Track directories created without a lease, and request their delegation once they are changed.
