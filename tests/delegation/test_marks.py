@@ -3,14 +3,20 @@
 import pytest
 
 from qunfs.delegation.holder import Mode
+from qunfs.locks.ranges import EVERYTHING
 from qunfs.nfs.types import nfsstat3
-from qunfs.objects.ids import ROOT
+from qunfs.objects.ids import ROOT, type_of
+from qunfs.objects.lock_names import badge_of
+from qunfs.objects.locks import PUBLISH
 from qunfs.protocol.model.lease import LeaseState, new_lease
+from qunfs.protocol.model.operation import Call
+from qunfs.protocol.model.packing import pack
 from tests.support.delegation_calls import (
     DIR,
     FILE,
     NEIGHBOUR,
     NEW,
+    USER,
     by,
     chmod,
     create,
@@ -38,6 +44,26 @@ def test_an_object_is_taken_after_8_changes(stage: DelegationHarness) -> None:
         holder.do(chmod(NEW, 0o600))
         stage.wait(0.02)
     assert holder.knows(stat(NEW))
+
+
+def test_a_crowd_opens_no_leases(stage: DelegationHarness) -> None:
+    mounts = [Actor(stage, client, Mode.WRITE_THROUGH) for client in (1, 2, 3)]
+    under_way = {mount: mount.begin(chmod(ROOT, 0o777)) for mount in mounts}
+    while min(mount.counters["updates"] for mount in mounts) < 40:
+        stage.clock.step()
+        for mount in [mount for mount in mounts if under_way[mount] in mount.completions]:
+            under_way[mount] = mount.begin(chmod(ROOT, 0o777))
+    assert [mount.counters["leases"] for mount in mounts] == [0, 0, 0]
+
+
+def test_locking_takes_no_object(stage: DelegationHarness) -> None:
+    holder, name = stage.holder(), (1).to_bytes(4, "big") + bytes(20)
+    stage.other.do(create(ROOT, b"new"))
+    argument = pack((name, True, False, False, 0, True, b"", (), (EVERYTHING,), ()))
+    for _ in range(16):
+        holder.end(holder.begin(Call(PUBLISH, ((NEW, type_of(NEW)),), argument, USER, NEW, lease=badge_of(1))))
+        stage.wait(0.02)
+    assert not holder.knows(stat(NEW))
 
 
 @pytest.mark.parametrize("changed", ["before the lease", "under the lease", "never"])

@@ -5,12 +5,18 @@ import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pyfuse3
 import pytest
 
+from qunfs.fuse_client import name_lookup
 from qunfs.fuse_client.caller_syscalls import flags_of_creation
+from qunfs.objects.ids import ROOT
 from qunfs.vfs.name_cache import PATIENCE_MIN
+from tests.fuse_client.cold_mount import OPEN, site
 from tests.support.fuse_mounts import FROZEN, needs_stacks
 from tests.support.syscalls import as_user, refused
+
+__all__ = ["site"]
 
 pytestmark = pytest.mark.full
 
@@ -72,6 +78,33 @@ def test_a_directory_in_which_much_is_created_is_listed_once(two, namespace):
     calls = namespace.calls()
     assert calls["dir.readdir"] - before.get("dir.readdir", 0) == 1
     assert calls["dir.lookup"] - before["dir.lookup"] == 1 + PATIENCE_MIN, "the directory, and names until it is listed"
+
+
+@pytest.mark.parametrize("flags", [CREATE, EXCLUSIVE, 0])
+@pytest.mark.parametrize("is_crowded", [False, True])
+async def test_only_a_create_in_a_crowded_directory_needs_no_lookup(site, monkeypatch, is_crowded, flags):
+    monkeypatch.setattr(name_lookup, "flags_of_creation", lambda _: flags)
+    site.call, site.mount._service.is_crowded = OPEN, lambda _: is_crowded
+    await site.mount.getattr(ROOT, site.user)
+    theirs = await site.file(ROOT, b"theirs")
+    if not (is_crowded and flags):
+        assert (await site.mount.lookup(ROOT, b"theirs", site.user)).st_ino == theirs
+        return
+    await fails_with(errno.ENOENT, site.mount.lookup(ROOT, b"theirs", site.user))
+    assert not site.asked()["dir.lookup"]
+    creating = site.mount.create(ROOT, b"theirs", 0o644, flags, site.user)
+    if flags == EXCLUSIVE:
+        await fails_with(errno.EEXIST, creating)
+    else:
+        handle, entry = await creating
+        assert entry.st_ino == theirs
+        await site.mount.release(handle.fh)
+
+
+async def fails_with(code, request):
+    with pytest.raises(pyfuse3.FUSEError) as raised:
+        await request
+    assert raised.value.errno == code
 
 
 def test_what_another_mount_has_made_is_opened(two):

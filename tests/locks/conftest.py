@@ -11,46 +11,15 @@ from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.model.errors import OutcomeUnknown
 from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.files import FileTable
 from qunfs.vfs.inodes import Inodes
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.lock_coherence import FileLocks, LockerIdentity
 from qunfs.vfs.replication import RunningBlockAccess
-from tests.locks.lockers import TRIP_S
+from tests.locks.lockers import Link
 from tests.support.file_layers import ALICE, SEAL, SUPERUSER, Blocks
 from tests.support.served_namespace import new_core
-
-
-class Link:
-    """A simulated network link to the replicas, which adds latency and can be taken down."""
-
-    def __init__(self, core):
-        self.core, self.is_up, self.refusal = core, True, None
-
-    async def _pass(self):
-        await trio.sleep(TRIP_S / 2)
-        while not self.is_up:  # noqa: ASYNC110
-            await trio.sleep(0.5)
-
-    async def query(self, *calls):
-        await self._pass()
-        answers = await self.core.query(*calls)
-        await self._pass()
-        return answers
-
-    async def update(self, call):
-        await self._pass()
-        if self.refusal:
-            raise self.refusal
-        if call.only_if and not call.only_if():
-            await trio.sleep(5)
-            if not call.only_if():
-                raise OutcomeUnknown
-        answer = await self.core.update(call)
-        await self._pass()
-        return answer
 
 
 class NoPages:

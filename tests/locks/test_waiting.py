@@ -10,13 +10,15 @@ import trio
 
 from qunfs.locks.claims import Claim, ClaimClient
 from qunfs.locks.interfaces import ClockReading
+from qunfs.locks.poll_pacing import BEHIND_MAX_S
 from qunfs.locks.ranges import EVERYTHING
 from qunfs.locks.recall_mailbox import RELY_S
 from qunfs.locks.recall_tracker import ASK_AGAIN_S, OFFER_S, SILENCE_S
+from qunfs.objects import REGISTRY
 from qunfs.objects.locks import ASK, CLIENT_CLAIMS_MAX, HEAR, LOOK, PUBLISH, REVOKE
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.vfs.lock_coherence import TrioRuntime
-from tests.locks.lockers import TRIP_S, claims_on, fails, lock
+from tests.locks.lockers import TRIP_S, Link, claims_on, fails, lock
 from tests.support import local_qu
 from tests.support.file_layers import ALICE
 
@@ -47,7 +49,7 @@ class Crowd:
             assert self.holder is None
             self.holder = one
             self.waits[one].append(trio.current_time() - began)
-            await trio.sleep(hold_s)
+            await trio.sleep(hold_s() if callable(hold_s) else hold_s)
             self.holder = None
             assert not one.locker.unlock(lock(obj))
             if think_s:
@@ -95,6 +97,50 @@ async def test_a_lock_costs_the_same_however_many_wait(site, clock, nursery, cou
     assert crowd.sent[LOOK] < 5 * locks
     assert crowd.sent[HEAR] < 0.2 * locks
     assert crowd.sent[ASK] == 0
+
+
+@pytest.fixture
+def _hints(monkeypatch):
+    """Give the links a stand-in for Watch, which tests/protocol/replica/test_row_watches.py tests with replicas."""
+
+    async def watch(link, obj, name):
+        await trio.sleep(TRIP_S)
+        while REGISTRY.awaited_row(link.core.state.views((obj,))[obj], link.core.client, name):
+            await link.core.state.updated.wait()
+        return True
+
+    async def update(core, call):
+        answer = await real(core, call)
+        updated, core.state.updated = core.state.updated, trio.Event()
+        updated.set()
+        return answer
+
+    real = local_qu.LocalQu.update
+    monkeypatch.setattr(local_qu.State, "updated", trio.Event(), raising=False)
+    monkeypatch.setattr(local_qu.LocalQu, "update", update)
+    monkeypatch.setattr(Link, "watch", watch, raising=False)
+
+
+@pytest.mark.usefixtures("_hints")
+@pytest.mark.parametrize("count", [2, 30])
+async def test_with_hints_a_lock_costs_one_query_however_long_it_is_held(site, clock, nursery, count):
+    sites, chance = [site() for _ in range(count)], random.Random(1)
+    crowd = Crowd(sites, await sites[0].create(), nursery, hold_s=lambda: chance.expovariate(100))
+    await trio.sleep(1.5)
+    locks = await crowd.measure(1)
+    assert locks > 0.8 / (0.01 + 6 * TRIP_S)
+    assert crowd.sent[PUBLISH] < 2.1 * locks
+    assert crowd.sent[LOOK] < 1.1 * locks
+
+
+@pytest.mark.usefixtures("_hints")
+async def test_waiters_that_get_hints_still_skip_a_dead_one(site, clock):
+    holder, dead, _ = sites = [site() for _ in range(3)]
+    obj = await holder.create()
+    _, request = await queue_up(sites, obj)
+    dead.link.is_up = False
+    holder.locker.unlock(lock(obj))
+    assert await request.wait(OFFER_S + 2 * BEHIND_MAX_S)
 
 
 @pytest.mark.parametrize(("count", "client"), [(24, 9), (100, None)])

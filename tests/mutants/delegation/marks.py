@@ -29,6 +29,18 @@ def objects_taken_early() -> None:
     holder.TAKE_AFTER = 2
 
 
+@mutant("2: crowded objects do not count", WHERE, f"{TESTS}::test_a_crowd_opens_no_leases")
+def crowds_take_their_objects() -> None:
+    """Each mount in a crowd takes the shared directory, and the next has to recall it."""
+    replace(Holder._is_shared, lambda _, call: call.method.startswith("lock."))
+
+
+@mutant("2: locks do not count", WHERE, f"{TESTS}::test_locking_takes_no_object")
+def lockers_take_their_files() -> None:
+    """Each locker takes the shared file, and the next has to recall it."""
+    replace(Holder._is_shared, lambda self, call: self.is_crowded(call.home))
+
+
 @mutant("2: its own directories", WHERE, f"{TESTS}::test_a_directory_made_before_the_lease_is_taken_after_one_change")
 def own_directories_not_taken() -> None:
     """The top of a tree stays with the replicas."""

@@ -8,12 +8,15 @@ from qunfs.locks.claim_keeper import ClaimKeeper
 from qunfs.locks.competing_claims import CompetingClaims
 from qunfs.locks.poll_pacing import PollPacing
 from qunfs.objects import locks
+from qunfs.protocol.client.watch import _Watching
+from qunfs.protocol.replica.row_watches import RowWatches
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/locks.md, waiting"
 RECALLS = "docs/internals/locks.md, recalls"
 TESTS = "tests/locks/test_waiting.py"
+HINTS = "tests/protocol/replica/test_row_watches.py"
 DEAD = f"{TESTS}::test_a_dead_waiter_delays_the_next_briefly_and_loses_nothing"
 SHARED = f"{TESTS}::test_waiters_share_their_recalls_and_rarely_poll_their_mailboxes"
 ROOM = f"{TESTS}::test_a_blocking_request_waits_for_room_and_recalls_only_the_holder"
@@ -23,6 +26,24 @@ ROOM = f"{TESTS}::test_a_blocking_request_waits_for_room_and_recalls_only_the_ho
 def all_waiters_poll_like_the_next() -> None:
     """Each lock costs a query for each waiter."""
     wrap(PollPacing.behind, lambda real, self, _, now: real(self, 0, now))
+
+
+@mutant("1: waiters get hints", WHERE, f"{TESTS}::test_with_hints_a_lock_costs_one_query_however_long_it_is_held[2]")
+def waiters_only_poll() -> None:
+    """Waiters poll often, or oversleep."""
+    returns(ClaimKeeper._await_hint, False)
+
+
+@mutant("1: a write makes a hint due", WHERE, f"{HINTS}::test_only_the_next_waiter_gets_a_hint_and_only_when_it_is_due")
+def hints_never_come() -> None:
+    """Each handover takes up to a second."""
+    returns(RowWatches.written, None)
+
+
+@mutant("1: a liar gives no hint", WHERE, f"{HINTS}::test_a_liar_and_a_replica_that_is_behind_wake_nobody")
+def any_two_replicas_wake_a_waiter() -> None:
+    """A liar makes every waiter poll without a pause."""
+    replace(_Watching.judge, lambda self, _final: self.replies > 1 or None)
 
 
 @mutant("2: waiters rarely poll their mailboxes", WHERE, SHARED)

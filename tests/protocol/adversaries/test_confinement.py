@@ -236,6 +236,7 @@ def _replica_cases():
         (OPEN, messages.StatusQuery(), None),
         (OPEN, messages.AskTurns((FILE,), True), None),
         (OPEN, messages.Enqueue((FILE,), 1, 1, 100), lambda reply: reply.results[0].answer == b"0"),
+        (OPEN, messages.Watch(FILE, b""), lambda reply: reply.values == {}),
         (OPEN, messages.Recall(0, 1, (FILE,)), None),
         (UNCONFINED, messages.Sync(FILE, ZERO_TIMESTAMP, ZERO_TIMESTAMP, b"", True), None),
         (UNCONFINED, messages.Roll(0, 100), lambda reply: bool(reply.listed)),

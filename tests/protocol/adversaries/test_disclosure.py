@@ -37,6 +37,7 @@ from qunfs.protocol.model.messages import (
     Type,
     UpdatePauseRequest,
     Vouch,
+    Watch,
 )
 from qunfs.protocol.model.operation import CHAIN, GROUP, Call, Credentials, MethodClass, Operation
 from qunfs.protocol.model.packing import pack
@@ -203,6 +204,7 @@ class Spy:
             one.pack(1) for one in (ChangeFeedRequest(START), UpdatePauseRequest(True), UpdatePauseRequest(False))
         ]
         yield from [Enqueue((NEW + SERVERS,), 1, 1, hold_ms).pack(1) for hold_ms in (100, 0)]
+        yield Watch(obj, b"").pack(1)
         yield AskTurns((NEW + SERVERS,), True).pack(1)
 
     def _query(self, method: str, objects: tuple[int, ...], argument: bytes, who: Credentials) -> None:

@@ -46,6 +46,7 @@ from qunfs.protocol.model.messages import (
     UpdateReply,
     Vouch,
     VouchReply,
+    Watch,
     join_reply,
     pack_update,
     pack_update_body,
@@ -79,6 +80,7 @@ TO_SERVER: list[ToServer] = [
     UpdatePauseRequest(True),
     AskTurns((B, A), True),
     Enqueue((A, B), (1 << 64) - 1, 2, 150),
+    Watch(A, b"name"),
     ClockQuestion(),
 ]
 RESULT = QueryResult(Code.OK, (LT,), b"answer", (Shown(HISTORY, VECTOR),))
