@@ -77,6 +77,12 @@ class Notifications:
             self._device = None
             self._end_notifier()
 
+    def prepare(self) -> None:
+        """Start the notifier process now, if it is not running, so that the next notification does not wait for it."""
+        if self._device is not None and self._notifier is None:
+            with suppress(OSError):  # The next notification tries again, and reports it.
+                self._notifier = _start_notifier(self._device)
+
     async def send(self, *notifications: bytes) -> None:
         """Send notifications, and wait until the kernel has processed them in order.
 
