@@ -18,7 +18,7 @@ from qunfs.delegation.object_copies import split_report
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import FRESH_NS
 from qunfs.objects.ids import is_directory, type_of
-from qunfs.objects.locks import LOCK
+from qunfs.objects.locks import LOCK, UNDER
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.repair_plan import Identity
@@ -317,6 +317,7 @@ class Holder(CachingClient):
         """Count a completed update, then open a lease or request the delegation of an object that is changed often."""
         self.tenure.written_through += 1
         if self._is_shared(call):
+            self._updates_of.pop(call.home, None)
             return
         if not self._lease_ticket and self.tenure.wants_lease(self._now, self._mode is Mode.ASYNC):
             self._lease_ticket = self._submit(self.tenure.hold(call.credentials, self._mode is Mode.ASYNC), self._now)
@@ -331,7 +332,7 @@ class Holder(CachingClient):
 
     def _is_shared(self, call: Call) -> bool:
         """Return whether an update shows that others use its object too.  A delegation would make them all wait."""
-        return call.method.startswith(LOCK) or self.is_crowded(call.home)
+        return (call.method.startswith(LOCK) and not call.method.startswith(UNDER)) or self.is_crowded(call.home)
 
     def _note_made(self, call: Call, answer: bytes) -> None:
         """Track directories created without a lease, and request their delegation once they are changed.

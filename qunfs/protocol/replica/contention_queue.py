@@ -72,6 +72,7 @@ class ContentionQueue(Generic[_Origin]):
         """Waiters that are due their reply.  The replica drains this list."""
         self._waiters: list[Waiter[_Origin]] = []
         self._places: Counter[int] = Counter()
+        self._by_origin: dict[_Origin, list[Waiter[_Origin]]] = {}
         self._floors: Recent[tuple[int, int], int] = Recent(_FLOORS_KEPT)
         """Map from (object, client) to the lowest ticket that counts for the client, since it was last at the front."""
         self._held_s: dict[tuple[int, int], float] = {}
@@ -94,11 +95,12 @@ class ContentionQueue(Generic[_Origin]):
         waiter.hold_s = min(waiter.request.hold_ms / 1000, _hold_max_s(rights))
         self._places[waiter.client] += len(waiter.objects)
         self._waiters.append(waiter)
+        self._by_origin.setdefault(waiter.origin, []).append(waiter)
         self._rerank(waiter)
         self._call()
 
     def _of(self, origin: _Origin, lot: int | None = None) -> list[Waiter[_Origin]]:
-        return [one for one in self._waiters if (lot is None or one.request.lot == lot) and one.origin == origin]
+        return [one for one in self._by_origin.get(origin, []) if lot is None or one.request.lot == lot]
 
     def _has_room(self, waiter: Waiter[_Origin]) -> bool:
         return self._places[waiter.client] + len(waiter.objects) <= PLACES_MAX
@@ -149,6 +151,9 @@ class ContentionQueue(Generic[_Origin]):
 
     def _drop(self, waiter: Waiter[_Origin], objects: Iterable[int], ticket: int = 0, is_earned: bool = False) -> None:
         self._waiters.remove(waiter)
+        self._by_origin[waiter.origin].remove(waiter)
+        if not self._by_origin[waiter.origin]:
+            del self._by_origin[waiter.origin]
         self._places[waiter.client] -= len(waiter.objects)
         for obj in objects:
             if (obj, waiter.client) in self._held_s and (is_earned or self._was_last_called(waiter, obj)):
