@@ -21,9 +21,10 @@ from qunfs.locks.interfaces import ClockReading
 from qunfs.locks.locker_state import LockerState
 from qunfs.locks.poll_pacing import BEHIND_MAX_S, PollPacing
 from qunfs.locks.ranges import EVERYTHING, Lock, Span, covers, distinct, including, outline
+from qunfs.locks.recall_tracker import SILENCE_S
 from qunfs.locks.table import LockTable, Request
 from qunfs.objects.codes import nfsstat3
-from qunfs.objects.locks import HELD_MAX, WANTED_MAX
+from qunfs.objects.locks import CLAIMS_MAX, CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
 
@@ -44,6 +45,7 @@ _YIELD_S: Final = 0.5
 """How long a locker that has had its turn on a full file leaves its slot to others."""
 
 _REMEDY: Final = "-o locallocks keeps locks within a mount"
+_FULL: Final = f"{CLAIMS_MAX} mounts, or {CLIENT_CLAIMS_MAX} of this client, lock the file or wait for it"
 _REFUSALS: Final = {
     nfsstat3.NFS3ERR_ACCES: "the user may no longer open the file",
     nfsstat3.NFS3ERR_STALE: "the file was removed elsewhere, and nobody has kept a lock on it",
@@ -82,7 +84,7 @@ class ClaimKeeper:
         self._reliance = ClaimValidity(shared.bell, self._runtime.now())
         self._used, self._contended_at = self._runtime.now().monotonic, -math.inf
         self._pacing, self._relocks, self._left = PollPacing(), False, -math.inf
-        self._is_watching, self._gets_hints = False, shared.claims.can_watch
+        self._is_watching, self._gets_hints, self._has_told = False, shared.claims.can_watch, False
         self._wake = self._runtime.signal()
 
     # --- called by the locker; these methods never block --------------------------------------------------------------
@@ -278,6 +280,9 @@ class ClaimKeeper:
         if not requests:
             return COMPANY_S if self.claim is None else LINGER_S
         if rivals.leave_no_room and self._can_wait():
+            if not self._has_told and self._runtime.now().monotonic > self._used + SILENCE_S:
+                self._has_told = True
+                self._runtime.tell(f"object {self.obj:x}: a lock waits for room: {_FULL}")
             is_silent = any(one.answered < one.asked for one in rivals.blocking(requests[0]))
             return BEHIND_MAX_S if is_silent else self._pacing.outside(self._shared.new_name())
         if self._await_hint() and all(one.waits and (one.is_blocked or rivals.offered(one)) for one in requests):

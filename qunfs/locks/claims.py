@@ -19,6 +19,9 @@ from qunfs.protocol.model.lease import LEASE_TYPE
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials, QueryUpdate
 from qunfs.protocol.model.packing import pack
 
+_WATCHES_MAX: Final = 32
+"""Maximum number of files for which a locker awaits hints.  Each such wait holds some of the client's buffers."""
+
 
 class Claim(NamedTuple):
     """The byte ranges that one mount or NFS server holds, or wants to hold, on one file."""
@@ -97,7 +100,7 @@ class ClaimClient:
 
     def __init__(self, core: QueryUpdate, client: int) -> None:
         self._core, self._client = core, client
-        self._watch = getattr(core, "watch", None)
+        self._watch, self._watches = getattr(core, "watch", None), 0
         self.can_watch: Final = self._watch is not None
 
     async def look_at(self, objects: Sequence[int], who: Credentials) -> list[FileClaims]:
@@ -138,7 +141,13 @@ class ClaimClient:
 
     async def watch(self, obj: int, claim: Claim) -> bool:
         """Wait for a hint that a waiting claim has changed, or for a while.  Return False if there are no hints."""
-        return self._watch is not None and bool(await self._watch(obj, claim.name))
+        if self._watch is None or self._watches >= _WATCHES_MAX:
+            return False
+        self._watches += 1
+        try:
+            return bool(await self._watch(obj, claim.name))
+        finally:
+            self._watches -= 1
 
     async def hear(self, total: int, who: Credentials) -> MailboxReply:
         """Return the notifications, after the first ``total``, that this client's claims were recalled or revoked."""

@@ -11,7 +11,7 @@ from typing import Final
 POLL_FIRST_S: Final = 0.0007
 POLL_MAX_S: Final = 0.1
 """Shortest and longest pause of the waiter that is next."""
-BEHIND_MAX_S: Final = 1.0
+BEHIND_MAX_S: Final = 0.8
 """Longest pause of a waiter that is further back.  It must notice an offer before that is withdrawn."""
 _OUTSIDE_MIN_S: Final = 0.5
 _OUTSIDE_MAX_S: Final = 2.5

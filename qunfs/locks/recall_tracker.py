@@ -13,7 +13,7 @@ from qunfs.locks.table import Request
 
 SILENCE_S: Final = 20.0
 """Time without an answer to a recall after which a claim is revoked.  Its holder stops trusting it 5 s earlier."""
-ASK_AGAIN_S: Final = 5.0
+ASK_AGAIN_S: Final = 3.0
 """Time for which a claim must have stayed the same, and answered nobody, before a waiting request recalls it."""
 OFFER_S: Final = 1.5
 """Time after which an offer that has not been accepted is withdrawn, by a recall."""

@@ -82,23 +82,17 @@ def test_a_directory_in_which_much_is_created_is_listed_once(two, namespace):
 
 @pytest.mark.parametrize("flags", [CREATE, EXCLUSIVE, 0])
 @pytest.mark.parametrize("is_crowded", [False, True])
-async def test_only_a_create_in_a_crowded_directory_needs_no_lookup(site, monkeypatch, is_crowded, flags):
+async def test_only_an_exclusive_create_in_a_crowded_directory_needs_no_lookup(site, monkeypatch, is_crowded, flags):
     monkeypatch.setattr(name_lookup, "flags_of_creation", lambda _: flags)
     site.call, site.mount._service.is_crowded = OPEN, lambda _: is_crowded
     await site.mount.getattr(ROOT, site.user)
     theirs = await site.file(ROOT, b"theirs")
-    if not (is_crowded and flags):
+    if not (is_crowded and flags == EXCLUSIVE):
         assert (await site.mount.lookup(ROOT, b"theirs", site.user)).st_ino == theirs
         return
     await fails_with(errno.ENOENT, site.mount.lookup(ROOT, b"theirs", site.user))
     assert not site.asked()["dir.lookup"]
-    creating = site.mount.create(ROOT, b"theirs", 0o644, flags, site.user)
-    if flags == EXCLUSIVE:
-        await fails_with(errno.EEXIST, creating)
-    else:
-        handle, entry = await creating
-        assert entry.st_ino == theirs
-        await site.mount.release(handle.fh)
+    await fails_with(errno.EEXIST, site.mount.create(ROOT, b"theirs", 0o644, flags, site.user))
 
 
 async def fails_with(code, request):

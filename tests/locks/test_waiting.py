@@ -134,6 +134,27 @@ async def test_with_hints_a_lock_costs_one_query_however_long_it_is_held(site, c
 
 
 @pytest.mark.usefixtures("_hints")
+async def test_a_locker_awaits_hints_for_few_files_and_polls_the_others(site, clock):
+    holder, waiter, requests = site(), site(), []
+    for number in range(40):
+        obj = await holder.create(b"%d" % number)
+        requests.append((await queue_up([holder, waiter], obj))[0])
+    assert sum(keeper._is_watching for keeper in waiter.locker.keepers.values()) == 32
+    holder.locker.release(lambda _: True)
+    assert all([await request.wait(0.5) for request in requests])
+
+
+@pytest.mark.usefixtures("_hints")
+@pytest.mark.parametrize("alive_s", [0.0, 0.7, 1.4, 2.1, 2.8, 3.5])
+async def test_a_waiter_with_hints_gets_a_dead_holders_lock_within_26_seconds(site, clock, alive_s):
+    holder, _ = sites = [site(), site()]
+    (request,) = await queue_up(sites, await holder.create())
+    await trio.sleep(alive_s)
+    holder.link.is_up = False
+    assert await request.wait(25.5)
+
+
+@pytest.mark.usefixtures("_hints")
 async def test_waiters_that_get_hints_still_skip_a_dead_one(site, clock):
     holder, dead, _ = sites = [site() for _ in range(3)]
     obj = await holder.create()

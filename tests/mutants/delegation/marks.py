@@ -32,7 +32,7 @@ def objects_taken_early() -> None:
 @mutant("2: crowded objects do not count", WHERE, f"{TESTS}::test_a_crowd_opens_no_leases")
 def crowds_take_their_objects() -> None:
     """Each mount in a crowd takes the shared directory, and the next has to recall it."""
-    replace(Holder._is_shared, lambda _, call: call.method.startswith("lock."))
+    replace(Holder._is_shared, lambda _, call: call.method == "lock.publish")
 
 
 @mutant("2: locks do not count", WHERE, f"{TESTS}::test_locking_takes_no_object")

@@ -151,7 +151,7 @@ def long_holds_slow_the_polls() -> None:
 
 @mutant("6: only claims in the way are recalled", WHERE, ROOM)
 def lockers_without_room_recall_all() -> None:
-    """Each waiter is recalled every 5 s."""
+    """Each waiter is recalled every 3 s."""
     wrap(
         CompetingClaims.blocking,
         lambda real, self, request: list(self.claims) if self.leave_no_room else real(self, request),
@@ -160,11 +160,11 @@ def lockers_without_room_recall_all() -> None:
 
 @mutant("4: waiters share their recalls", RECALLS, SHARED)
 def each_waiter_recalls() -> None:
-    """A holder answers each waiter every 5 s."""
+    """A holder answers each waiter every 3 s."""
     replace(recall_tracker._shows_life, lambda old, new: new.held != old.held)
 
 
-@mutant("4: the 5 s count from holding", RECALLS, f"{TESTS}::test_nobody_recalls_a_waiter_that_has_just_got_the_lock")
+@mutant("4: the 3 s count from holding", RECALLS, f"{TESTS}::test_nobody_recalls_a_waiter_that_has_just_got_the_lock")
 def new_holders_are_recalled() -> None:
     """Each handover costs two more updates."""
     replace(recall_tracker._shows_life, lambda old, new: new.answered > old.answered)
