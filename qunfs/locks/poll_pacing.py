@@ -4,8 +4,8 @@ A waiter that oversleeps delays the others, and if they predicted from that dela
 waiter trusts the length of its own last turn, and only a small share of what it observes.
 """
 
+import hashlib
 import math
-import random
 from typing import Final
 
 POLL_FIRST_S: Final = 0.0007
@@ -79,7 +79,7 @@ class PollPacing:
         It adapts until about every second poll finds room.  ``seed`` spreads out the waiters that have come together.
         """
         self._outside_s = min(_OUTSIDE_MAX_S, self._outside_s * _OUTSIDE_GROWTH)
-        return self._outside_s * random.Random(seed).uniform(0.25, 1.75)  # noqa: S311 - only spreads polls
+        return self._outside_s * (0.25 + 1.5 * hashlib.sha256(seed).digest()[0] / 255)
 
     def admitted(self) -> None:
         self._outside_s = max(_OUTSIDE_MIN_S, self._outside_s / _OUTSIDE_GROWTH**2)
