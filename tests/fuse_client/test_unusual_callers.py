@@ -123,3 +123,15 @@ def test_a_direct_write_from_a_bad_address_cuts_nothing_off(caller):
             eventually(lambda: os.fstat(file.fileno()).st_size == 8192)
             caller._call(93, file.fileno(), 4096, 0)  # ftruncate
         assert len(there.read_bytes()) == 4096
+
+
+@needs_fuse
+@pytest.mark.parametrize("caller", ["int80"], indirect=True)
+def test_a_new_direct_descriptor_empties_a_file_that_another_mount_has_filled(caller):
+    with running(0) as machines:
+        here, there = (machines.mount(client) / "f" for client in range(2))
+        here.write_bytes(b"")
+        there.write_bytes(bytes(65536))
+        with open(os.open(here, os.O_WRONLY | os.O_DIRECT), "wb", 0) as file:
+            caller._call(93, file.fileno(), 0, 0)  # ftruncate
+        assert there.read_bytes() == b""
