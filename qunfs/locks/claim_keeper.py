@@ -93,6 +93,7 @@ class ClaimKeeper:
         self._who = request.credentials
         self._relocks = self._is_contended() and not self._is_unused_for(_RELOCK_S)
         self._pacing.restart()
+        self._gets_hints, self._has_told = self._claims.can_watch, False
         self.table.requests.append(request)
         if any(lock.owner == request.lock.owner for lock in self.table.lost):
             self.table.end(request, error=LockLost())

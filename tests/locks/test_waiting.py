@@ -142,6 +142,9 @@ async def test_a_locker_awaits_hints_for_few_files_and_polls_the_others(site, cl
     assert sum(keeper._is_watching for keeper in waiter.locker.keepers.values()) == 32
     holder.locker.release(lambda _: True)
     assert all([await request.wait(0.5) for request in requests])
+    waiter.locker.release(lambda _: True)
+    await queue_up([holder, waiter], obj)
+    assert waiter.locker.keepers[obj]._is_watching
 
 
 @pytest.mark.usefixtures("_hints")
