@@ -9,7 +9,7 @@ from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.lease import HEARTBEAT, OPEN, LeaseRow, new_lease, pass_for_all, unpack_lease_row
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.protocol_numbers import HEARTBEATS
+from qunfs.protocol.model.protocol_numbers import HEARTBEATS, QUEUES
 from tests.delegation.steps import row_of
 from tests.support.delegation_calls import DIR, FILE, NEW, chmod, create, lookup, on_lease, stat, take, touch
 from tests.support.delegation_harness import USERS, Actor
@@ -106,7 +106,10 @@ def test_distance_does_not_make_a_holder_look_dead(stage, holder, waiter, call, 
 
 
 @either
-def test_polls_do_not_contend_with_a_heartbeat_that_is_half_delivered(stage, holder, waiter, call):
+@pytest.mark.parametrize("protocol", [QUEUES - 1, QUEUES])
+def test_polls_do_not_contend_with_a_heartbeat_that_is_half_delivered(stage, holder, waiter, call, protocol):
+    for actor in (holder, waiter):
+        actor.client.use_limits(replace(DEFAULT_LIMITS, protocol=protocol))
     queue_lock_file(holder, 8)
     holder.reply_s = 0.15
     holder.send = lambda server, payload: stage.carry_in(0.15 + 0.02 * server, server, holder.origin, payload)

@@ -143,7 +143,7 @@ def lockers_return_to_their_slots() -> None:
     returns(ClaimKeeper._yields, False)
 
 
-@mutant("1: a long hold is not the rule", WHERE, ROOM)
+@mutant("1: a long hold is not the rule", WHERE, "tests/locks/test_poll_pacing.py")
 def long_holds_slow_the_polls() -> None:
     """After one long hold, each handover takes a second."""
     poll_pacing._UNUSUAL = 1 << 30
