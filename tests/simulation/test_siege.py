@@ -12,6 +12,8 @@ pytestmark = pytest.mark.long
 
 SIEGES = [
     Plan(1, workload="siege"),
+    Plan(18, workload="siege"),  # Rivals attack through the one of two objects that has no turns.
+    Plan(30, workload="siege"),
     Plan(0, malevolent=0, workload="siege"),
     Plan(1, mode="liveness", workload="siege"),
     Plan(3, 3, mode="liveness", workload="siege"),

@@ -49,6 +49,8 @@ class Place:
         self._joined = 0.0
         self._races_left = 0
         """Races to lose before trying the queue again, after the replicas have given no place, as during turns."""
+        self._is_joint = False
+        """True after a wait for several objects.  Turns may cover only some, and must then be asked for on all."""
         self.called_by = 0
         """Bitmap of the servers that have called this operation to the front."""
         self.has_repaired = False
@@ -60,7 +62,8 @@ class Place:
             return False
         if failed.turn():
             self._suspend(failed.candidate.objects)
-            self._waits = 0
+            if not self._is_joint:
+                self._waits = 0
             return False
         self._races_left -= int(failed.contended)
         if told or (has_raced and failed.contended and self._races_left < 0):
@@ -86,6 +89,7 @@ class Place:
         context, before = self._context, self._next_time(self._home)
         self._objects, self._joined, self._waits = objects, self._joined or context.now(), self._waits + 1
         self._ticket, self._lot = self._ticket or before, self._lot or 1 + int(context.uniform() * (1 << 32))
+        self._is_joint |= len(objects) > 1
         context.counters["waits in queue"] += 1
         hold_ms = int(1000 * max(_HOLD_MIN_S, _HOLD_TRIPS * context.rpc.round_trip_s()))
         phase = _Call(context, Enqueue(objects, self._ticket, self._lot, hold_ms))
