@@ -23,7 +23,7 @@ def test_a_few_seeds_break_no_rule() -> None:
 @pytest.mark.pure
 def test_an_incarnation_that_cannot_be_rebuilt_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Beginning, "_can_be_rebuilt", lambda self: len(self._begins) >= self._quorums.q - 1)
-    assert first_violation(map(plan, range(20))).startswith("disks: ")
+    assert first_violation(map(plan, range(20)), lambda violation: violation.startswith("disks: "))
 
 
 @pytest.mark.long
