@@ -30,6 +30,8 @@ class FailedWrites:
         self._files, self._kernel, self._pages = files, kernel, pages
         self._failed: set[Handle] = set()
         """The handles whose last write was a direct write that failed."""
+        self._rolled_back: set[Handle] = set()
+        """The handles whose last truncation followed such a write, so that the next one is the program's own."""
         self._mapped_errors: dict[OpenFile, Exception] = {}
         """Errors from writing back mmap pages that no fsync or close has reported yet."""
 
@@ -50,8 +52,8 @@ class FailedWrites:
             if request.mapped:
                 return len(request.data)
             raise
-        if self._failed and not request.mapped:
-            self._failed.discard(handle)
+        if (self._failed or self._rolled_back) and not request.mapped:
+            self._forget(handle)
         if written < len(request.data):
             await self._pages.drop_written(file, request.offset + written, end)
         return written
@@ -91,10 +93,13 @@ class FailedWrites:
         Return False if the truncation should proceed.
         """
         file, has_failed = handle.file, handle in self._failed
-        self._failed.discard(handle)
+        may_hide_write = has_o_direct and handle not in self._rolled_back
+        self._forget(handle)
+        if has_failed:
+            self._rolled_back.add(handle)
         if not self._may_be_kernels_size(file, size):
             return False
-        if has_o_direct and file.replicated is not None:  # A write from a bad address fails without any request.
+        if may_hide_write and file.replicated is not None:  # A write from a bad address fails without any request.
             has_failed |= size >= self._kernel.size_of(file.object).least
         if (purpose := await wait_for_purpose(thread)) is not SyscallKind.WRITES:
             if purpose in _MAY_TRUNCATE or not has_failed:
@@ -110,7 +115,11 @@ class FailedWrites:
         had = self._kernel.size_of(file.object)
         return had.own <= size <= max(had.most, file.size)
 
-    def released(self, handle: Handle) -> None:
+    def _forget(self, handle: Handle) -> None:
         self._failed.discard(handle)
+        self._rolled_back.discard(handle)
+
+    def released(self, handle: Handle) -> None:
+        self._forget(handle)
         if handle.file.handles == 1:
             self._mapped_errors.pop(handle.file, None)
