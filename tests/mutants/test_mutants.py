@@ -48,6 +48,22 @@ def test_every_mutant_finds_its_functions() -> None:
 
 
 @pytest.mark.full
+def test_every_killer_names_a_test(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Most runs try only the quick mutants, and would not notice that another's test has been renamed."""
+    for name in ("PYTEST_ADDOPTS", "QUNFS_TEST_COMPILED"):  # Either may deselect tests.
+        monkeypatch.delenv(name, raising=False)
+    killers = {killer for mutant in MUTANTS.values() for killer in mutant.killers}
+    paths = sorted({killer.partition("::")[0] for killer in killers})
+    assert [path for path in paths if not (ROOT / path).is_file()] == []
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "--assert=plain", *paths]
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    tests = ended.stdout.splitlines()
+    names = {name for test in tests for name in (test, test.partition("[")[0], test.partition("::")[0])}
+    assert sorted(killers - names) == []
+
+
+@pytest.mark.full
 def test_a_mutant_that_nothing_notices_survives() -> None:
     """And one whose tests cannot be run is not taken for dead."""
     harmless = Mutant("harmless", "none", "nowhere", lambda: None, ("tests/protocol/test_object_list.py",))

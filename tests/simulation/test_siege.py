@@ -22,7 +22,7 @@ SIEGES = [
 SNAPSHOTS = range(11)
 
 
-@pytest.mark.parametrize("plan", SIEGES, ids=options)
+@pytest.mark.parametrize("plan", SIEGES, ids=lambda plan: f"--seed {plan.seed} {options(plan)}")
 def test_a_siege(plan: Plan) -> None:
     """Histories stay short, nobody waits for ever, and whoever is alone with the liars is done soon."""
     outcome = run(plan)

@@ -70,7 +70,7 @@ def one_view_only() -> None:
     returns(Planner._masks_by_latest, ())
 
 
-@mutant("a view for each latest record", FEW_VIEWS, f"{SIEGE}[-b 3 --mode liveness --workload siege]")
+@mutant("a view for each latest record", FEW_VIEWS, f"{SIEGE}[--seed 3 -b 3 --mode liveness --workload siege]")
 def views_are_tried_in_their_order() -> None:
     """A client tries the first of all quorums, and b servers are in each of them."""
 

@@ -66,7 +66,7 @@ def older_barriers_stay() -> None:
     replace(acceptance._with_barrier, lambda history, barrier: ReplicaHistory((*history.records, barrier)))
 
 
-@mutant("barriers take each other's place", HISTORIES, f"{SIEGE}[-b 1 --mode safety --workload siege]")
+@mutant("barriers take each other's place", HISTORIES, f"{SIEGE}[--seed 1 -b 1 --mode safety --workload siege]")
 def barriers_pile_up() -> None:
     """Histories grow by a record with each barrier, whoever puts it there."""
     older_barriers_stay()  # here the simulator alone must notice
