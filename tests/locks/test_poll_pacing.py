@@ -13,3 +13,8 @@ def test_holds_that_are_all_long_do():
     pacing = PollPacing()
     pauses = [pacing.behind(10 - turn, 6.0 * turn) for turn in range(4)]
     assert pauses[-1] == BEHIND_MAX_S
+
+
+def test_waiters_without_room_poll_at_different_times():
+    pauses = [PollPacing().outside(bytes([seed])) for seed in range(20)]
+    assert max(pauses) > 2 * min(pauses)

@@ -356,6 +356,16 @@ async def test_a_blocking_request_waits_for_the_slot_of_a_shared_holder(site, cl
     assert await request.outcome() is None
 
 
+async def test_a_long_wait_for_room_is_logged_once(site, clock, monkeypatch, caplog):
+    monkeypatch.setattr("qunfs.objects.locks.CLIENT_CLAIMS_MAX", 1)
+    sites = [site(9), site(9)]
+    await queue_up(sites, await sites[0].create())
+    await trio.sleep(SILENCE_S - 2)
+    assert caplog.records == []
+    await trio.sleep(12)
+    assert [record.levelname for record in caplog.records] == ["WARNING"]
+
+
 async def test_dead_waiters_give_up_their_slots(site, clock):
     holder, last, *dead = [site()] + [site(9) for _ in range(CLIENT_CLAIMS_MAX + 1)]
     obj = await holder.create()

@@ -1,20 +1,62 @@
 """Broken rules of clients that wait in the queue for contended objects."""
 
-from qunfs.protocol.client import contention, query_attempts, queueing
+from qunfs.protocol.client import contention, query_attempts, queueing, update_round
 from qunfs.protocol.client.queueing import Place
+from qunfs.protocol.client.repair import repair
+from qunfs.protocol.client.update import _RetryPolicy, _UpdateAttempts
+from qunfs.protocol.client.update_round import UpdateRound
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import returns, wrap
+from tests.mutants.patching import replace, returns, wrap
 
 QUEUE = "docs/internals/protocol.md, the queue"
 CROWD = "tests/protocol/client/test_queueing.py"
 TAKING = "tests/protocol/replica/test_time_slicing.py"
 ONLY_QUEUES = f"{TAKING}::test_a_rival_that_only_queues_leaves_a_correct_client_half_its_speed[just_in_time]"
+NO_CONTENTION = f"{CROWD}::test_neither_stale_histories_nor_a_liar_make_a_client_queue"
+LOSER = f"{CROWD}::test_a_client_that_loses_the_front_leaves_and_joins_with_a_later_ticket"
+LONG_WAITS = f"{CROWD}::test_only_repeated_long_waits_cause_turns"
 
 
 @mutant("clients that contend queue", QUEUE, f"{CROWD}::test_mounts_that_share_keys_queue_like_any_clients")
 def nobody_queues() -> None:
     """A crowd spends its time on repairs."""
     returns(Place.is_needed, False)
+
+
+@mutant("one lost race is no contention", QUEUE, NO_CONTENTION)
+def stale_clients_queue() -> None:
+    """Each change of writer costs another round trip."""
+    returns(_RetryPolicy.has_raced, True)
+
+
+@mutant("a liar cannot make a client queue", QUEUE, NO_CONTENTION)
+def one_replica_hands_out_tickets() -> None:
+    """A liar chooses a client's place in the queue."""
+    replace(update_round.credible, lambda _, told: max(told, default=(0, 0))[0], inside=UpdateRound.ticket)
+
+
+@mutant("a client joins when it is told to", QUEUE, LOSER)
+def tickets_are_ignored() -> None:
+    """A client that is barred retries in vain."""
+    returns(UpdateRound.ticket, 0)
+
+
+@mutant("a repair that fails joins", QUEUE, f"{CROWD}::test_readers_among_writers_cause_no_turns")
+def repairs_never_queue() -> None:
+    """A client that must repair a busy object is barred until it asks for turns."""
+    returns(Place.is_needed, False, inside=repair)
+
+
+@mutant("a quorum must call", QUEUE, f"{CROWD}::test_a_crowd_beside_a_replica_that_lies_about_the_queue[early-calls]")
+def the_first_call_is_enough() -> None:
+    """A liar makes all waiters race."""
+    replace(queueing._Call.judge, lambda self, _final: self.replies > 0 or None)
+
+
+@mutant("the update at the front goes to all", QUEUE, f"{CROWD}::test_the_update_at_the_front_goes_to_all_replicas")
+def the_front_updates_only_a_quorum() -> None:
+    """The spare replicas call the next waiter late, and with old histories."""
+    returns(_UpdateAttempts._is_first, False, inside=_UpdateAttempts.run)
 
 
 @mutant("in a crowd an update joins at once", QUEUE, f"{CROWD}::test_in_a_crowd_an_update_joins_without_a_first_try")
@@ -35,14 +77,22 @@ def waiters_leave_silently() -> None:
     returns(queueing.broadcast, None, inside=Place.leave)
 
 
-@mutant(
-    "who loses the front leaves everywhere",
-    QUEUE,
-    f"{CROWD}::test_a_client_that_loses_the_front_leaves_and_joins_with_a_later_ticket",
-)
+@mutant("who loses the front leaves everywhere", QUEUE, LOSER)
 def losers_keep_their_places() -> None:
     """Replicas that disagree on the front stay out of step."""
     returns(Place.leave, None, inside=Place.is_needed)
+
+
+@mutant("who loses the front takes a later ticket", QUEUE, LOSER)
+def losers_keep_their_tickets() -> None:
+    """A waiter is first at some replicas, and last at those that have sent it back."""
+
+    def keeping(real, self, *arguments):
+        ticket, is_needed = self._ticket, real(self, *arguments)
+        self._ticket = ticket or self._ticket
+        return is_needed
+
+    wrap(Place.is_needed, keeping)
 
 
 @mutant(
@@ -65,6 +115,35 @@ def waiters_never_give_up() -> None:
 def lost_time_is_not_counted() -> None:
     """A rival wastes its time at the front again and again."""
     returns(Place._count_delay, None)
+
+
+@mutant("one wait counts for little", QUEUE, f"{LONG_WAITS}[two]")
+def one_stall_causes_turns() -> None:
+    """After a pause of the servers, a crowd takes turns for 10 s."""
+
+    def uncapped(real, self):
+        self._waits = 1 << 30
+        real(self)
+
+    wrap(Place._count_delay, uncapped)
+
+
+@mutant("fast waits make up for slow ones", QUEUE, f"{LONG_WAITS}[made up]")
+def delays_only_add_up() -> None:
+    """Rare stalls cause turns in the end."""
+
+    def growing(real, self):
+        delays, before = self._context.delays, self._context.delays.get(self._home, 0.0)
+        real(self)
+        delays[self._home] = max(before, delays.get(self._home, 0.0))
+
+    wrap(Place._count_delay, growing)
+
+
+@mutant("updates ahead excuse a delay", QUEUE, f"{CROWD}::test_a_crowd_shares_about_one_update_per_round_trip[30-1.0]")
+def nothing_excuses_a_delay() -> None:
+    """Every large crowd takes turns."""
+    wrap(queueing._fair_trips, lambda real, _: real(0))
 
 
 @mutant("only updates excuse a delay", QUEUE, ONLY_QUEUES)
@@ -105,6 +184,21 @@ def waiters_join_without_end() -> None:
         return real(self, objects)
 
     wrap(Place.wait, uncounted)
+
+
+@mutant(
+    "turns on some objects do not restart the count",
+    QUEUE,
+    f"{CROWD}::test_a_joint_update_asks_for_turns_if_only_one_of_its_objects_has_them",
+)
+def any_turn_restarts_the_count() -> None:
+    """A rival starves a joint update through the object that has no turns."""
+
+    def as_if_single(real, self, *arguments):
+        self._is_joint = False
+        return real(self, *arguments)
+
+    wrap(Place.is_needed, as_if_single)
 
 
 @mutant(

@@ -3,15 +3,18 @@
 from collections.abc import Callable
 from typing import Any
 
-from qunfs.locks import poll_pacing, recall_tracker
+from qunfs.locks import claims, poll_pacing, recall_tracker
 from qunfs.locks.claim_keeper import ClaimKeeper
 from qunfs.locks.competing_claims import CompetingClaims
 from qunfs.locks.poll_pacing import PollPacing
 from qunfs.objects import locks
+from qunfs.protocol.client import watch
 from qunfs.protocol.client.watch import _Watching
 from qunfs.protocol.replica.row_watches import RowWatches
+from qunfs.vfs.lock_coherence import TrioRuntime
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
+from tests.mutants.replica._arguments import Altered
 
 WHERE = "docs/internals/locks.md, waiting"
 RECALLS = "docs/internals/locks.md, recalls"
@@ -20,6 +23,8 @@ HINTS = "tests/protocol/replica/test_row_watches.py"
 DEAD = f"{TESTS}::test_a_dead_waiter_delays_the_next_briefly_and_loses_nothing"
 SHARED = f"{TESTS}::test_waiters_share_their_recalls_and_rarely_poll_their_mailboxes"
 ROOM = f"{TESTS}::test_a_blocking_request_waits_for_room_and_recalls_only_the_holder"
+FEW_FILES = f"{TESTS}::test_a_locker_awaits_hints_for_few_files_and_polls_the_others"
+PACING = "tests/locks/test_poll_pacing.py"
 
 
 @mutant("1: waiters sleep by their position", WHERE, f"{TESTS}::test_a_lock_costs_the_same_however_many_wait[12-9]")
@@ -44,6 +49,41 @@ def hints_never_come() -> None:
 def any_two_replicas_wake_a_waiter() -> None:
     """A liar makes every waiter poll without a pause."""
     replace(_Watching.judge, lambda self, _final: self.replies > 1 or None)
+
+
+@mutant("1: hints from protocol 15", WHERE, f"{HINTS}::test_older_protocols_have_no_hints")
+def all_protocols_have_hints() -> None:
+    """Replicas of the previous release get a message that they do not know."""
+    watch.QUEUES = 0
+
+
+@mutant("1: waiters with hints poll too", WHERE, f"{TESTS}::test_waiters_that_get_hints_still_skip_a_dead_one")
+def waiters_rely_on_hints() -> None:
+    """Nobody notices a dead waiter."""
+
+    def until_the_hint(real: Callable[..., float], self: ClaimKeeper) -> float:
+        pause_s = real(self)
+        return 20.0 if self._is_watching else pause_s
+
+    wrap(ClaimKeeper._pause, until_the_hint)
+
+
+@mutant("1: hints for at most 32 files", WHERE, FEW_FILES)
+def hints_for_any_number_of_files() -> None:
+    """Waits for hints use up the client's buffers."""
+    claims._WATCHES_MAX = 1 << 30
+
+
+@mutant("1: each request asks for hints", WHERE, FEW_FILES)
+def hints_are_given_up_for_good() -> None:
+    """After one burst of waits, a file's locker always polls."""
+
+    def remembering(real: Callable[..., None], self: ClaimKeeper, request: Any) -> None:
+        gets_hints = self._gets_hints
+        real(self, request)
+        self._gets_hints = gets_hints
+
+    wrap(ClaimKeeper.add, remembering)
 
 
 @mutant("2: waiters rarely poll their mailboxes", WHERE, SHARED)
@@ -131,6 +171,18 @@ def lockers_publish_without_room() -> None:
     replace(ClaimKeeper._must_reread, lambda self, _: setattr(self._rivals, "leave_no_room", False))
 
 
+@mutant("6: at random intervals", WHERE, f"{PACING}::test_waiters_without_room_poll_at_different_times")
+def lockers_without_room_poll_together() -> None:
+    """Lockers that have come together race for each free slot."""
+    wrap(PollPacing.outside, lambda real, self, _: real(self, b""))
+
+
+@mutant("6: a long wait is logged", WHERE, f"{TESTS}::test_a_long_wait_for_room_is_logged_once")
+def lockers_wait_for_room_silently() -> None:
+    """Nothing tells an operator that a file has too many lockers."""
+    returns(TrioRuntime.tell, None, inside=ClaimKeeper._pause)
+
+
 @mutant("6: slots change hands", WHERE, f"{TESTS}::test_more_lockers_than_claims_all_get_their_turns[24-9]")
 def lockers_keep_their_slots() -> None:
     """Sixteen mounts that lock in a loop starve the others."""
@@ -143,7 +195,7 @@ def lockers_return_to_their_slots() -> None:
     returns(ClaimKeeper._yields, False)
 
 
-@mutant("1: a long hold is not the rule", WHERE, "tests/locks/test_poll_pacing.py")
+@mutant("1: a long hold is not the rule", WHERE, f"{PACING}::test_one_long_hold_does_not_lengthen_the_pauses")
 def long_holds_slow_the_polls() -> None:
     """After one long hold, each handover takes a second."""
     poll_pacing._UNUSUAL = 1 << 30
@@ -156,6 +208,20 @@ def lockers_without_room_recall_all() -> None:
         CompetingClaims.blocking,
         lambda real, self, request: list(self.claims) if self.leave_no_room else real(self, request),
     )
+
+
+@mutant(
+    "6: or all if none is in the way",
+    WHERE,
+    "tests/locks/test_locker.py::test_claims_are_bounded_and_dead_ones_make_room",
+)
+def lockers_without_room_recall_only_holders() -> None:
+    """Dead claims on other ranges keep their slots forever."""
+
+    def in_the_way(real: Callable[..., list], self: CompetingClaims, request: Any) -> list:
+        return real(Altered(self, leave_no_room=False), request)
+
+    wrap(CompetingClaims.blocking, in_the_way)
 
 
 @mutant("4: waiters share their recalls", RECALLS, SHARED)

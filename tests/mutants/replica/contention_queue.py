@@ -1,5 +1,6 @@
 """Broken rules of a replica's queue for contended objects."""
 
+from qunfs.protocol.model.history import Kind
 from qunfs.protocol.replica import contention_queue
 from qunfs.protocol.replica.contention_queue import ContentionQueue, Waiter
 from qunfs.protocol.replica.state_machine import Replica
@@ -15,6 +16,8 @@ def _rule(rule, test):
 
 
 LIMITED = "test_the_time_at_the_front_is_limited_however_often_a_client_asks"
+ONLY_FRONT = "test_only_the_front_may_update_and_its_update_calls_the_next"
+TWO_OBJECTS = "test_a_waiter_for_two_objects_holds_neither_until_it_can_have_both"
 
 
 @_rule("the lowest ticket is first", "test_the_lowest_ticket_is_first_even_if_another_was_called")
@@ -23,10 +26,52 @@ def waiters_are_called_as_they_arrive() -> None:
     returns(contention_queue._rank, 0)
 
 
-@_rule("only the front may update", "test_only_the_front_may_update_and_its_update_calls_the_next")
+@_rule("even if another was called", "test_the_lowest_ticket_is_first_even_if_another_was_called")
+def called_waiters_stay_first() -> None:
+    """Replicas that have called different waiters stay out of step."""
+    replace(contention_queue._rank, lambda waiter: (not waiter.calls, waiter.rank))
+
+
+@_rule("the lot breaks ties", "test_the_lot_breaks_ties")
+def ties_go_to_the_first_arrival() -> None:
+    """Replicas disagree on waiters with the same ticket."""
+    replace(contention_queue._rank, lambda waiter: waiter.rank[:2])
+
+
+@_rule("only the front may update", ONLY_FRONT)
 def the_queue_bars_nobody() -> None:
     """Outsiders race with the waiter that was called."""
     returns(ContentionQueue.bars, False)
+
+
+@_rule("only the front may repair", "test_only_the_front_may_send_a_barrier")
+def the_queue_bars_no_repairs() -> None:
+    """An outsider's barrier makes the update at the front fail."""
+    wrap(
+        Replica._ticket_for,
+        lambda real, self, origin, new, own: real(self, origin, new, own) if new.kind is Kind.METHOD else 0,
+    )
+
+
+@_rule("places belong to connections", ONLY_FRONT)
+def places_belong_to_clients() -> None:
+    """Mounts that share keys race with each other."""
+    wrap(
+        ContentionQueue.bars,
+        lambda real, self, origin, obj: real(self, origin, obj) and self.fronts[obj].client != origin.principal,
+    )
+
+
+@_rule("a waiter leaves when its update has run", ONLY_FRONT)
+def served_waiters_stay() -> None:
+    """Each update uses up its time at the front."""
+    returns(ContentionQueue.served, None)
+
+
+@_rule("a waiter leaves when it says so", TWO_OBJECTS)
+def waiters_cannot_leave() -> None:
+    """Each query and each cancelled update uses up its time at the front."""
+    returns(ContentionQueue.leave, None, inside=Replica._enqueue)
 
 
 @_rule("a replica that is behind bars nobody", "test_a_replica_that_is_behind_bars_nobody")
@@ -40,9 +85,19 @@ def lagging_replicas_bar_updates() -> None:
     )
 
 
-@_rule(
-    "a waiter holds nothing until it is called", "test_a_waiter_for_two_objects_holds_neither_until_it_can_have_both"
-)
+@_rule("a waiter is called for all its objects", TWO_OBJECTS)
+def waiters_are_called_for_one_object() -> None:
+    """A joint update is called while another waiter has one of its objects."""
+
+    def if_any_is_free(real, self, waiter, rights, now):
+        real(self, waiter, rights, now)
+        if any(obj not in self.fronts for obj in waiter.objects):
+            self.to_call.append(waiter)
+
+    wrap(ContentionQueue.join, if_any_is_free)
+
+
+@_rule("a waiter holds nothing until it is called", TWO_OBJECTS)
 def waiters_bar_all_their_objects() -> None:
     """A waiter that is blocked on one object keeps others from the rest."""
     wrap(ContentionQueue.bars, lambda real, self, origin, obj: any(obj in one.objects for one in self._waiters))
@@ -94,6 +149,15 @@ def waiters_are_called_without_end() -> None:
 def any_number_of_places() -> None:
     """One client fills a replica's memory with waiters."""
     returns(ContentionQueue._has_room, True)
+
+
+@_rule("each object takes a place", "test_a_client_has_a_limited_number_of_places")
+def a_waiter_takes_one_place() -> None:
+    """Waiters for many objects multiply the work for each message."""
+    replace(
+        ContentionQueue._has_room,
+        lambda self, new: sum(one.client == new.client for one in self._waiters) < contention_queue.PLACES_MAX,
+    )
 
 
 @_rule("turns suspend the queue", "test_turns_suspend_the_queue")

@@ -8,7 +8,7 @@ import pytest
 from qunfs.adversary.adaptive_liars import KINDS
 from qunfs.protocol.client.queueing import Place
 from qunfs.protocol.model.history import Kind
-from qunfs.protocol.model.messages import AskTurns, Type
+from qunfs.protocol.model.messages import HEADER, QUEUE_UP, AskTurns, Status, Type, UpdateReply
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.model.protocol_numbers import QUEUES
@@ -70,6 +70,25 @@ class Mover(Worker):
 
     def submit(self, now):
         self.client.submit_update(appending(sorted(self.site.chance.sample((60, 61, 62), 2)), b"x"), now)
+
+
+class Appender(Worker):
+    objects = (60,)
+
+    def submit(self, now):
+        self.client.submit_update(appending(self.objects, b"x"), now)
+
+
+class JointAppender(Appender):
+    objects = (60, 61)
+
+
+def _with_ledgers():
+    site = Crowd()
+    site.registry = SIMULATED
+    for server in range(6):
+        site.start(server)
+    return site
 
 
 @pytest.mark.parametrize(("clients", "seconds"), [(2, 1.0), (3, 1.0), (30, 1.0), (100, 1.5)])
@@ -134,11 +153,19 @@ def test_readers_among_writers_cause_no_turns():
 
 
 def test_updates_of_several_objects_do_not_deadlock():
-    site = Crowd()
-    site.registry = SIMULATED
+    _with_ledgers().add(10, Mover).check(55)
+
+
+def test_a_joint_update_asks_for_turns_if_only_one_of_its_objects_has_them():
+    site = _with_ledgers()
+    Rival(site, 0, "last_tickets", 61)
     for server in range(6):
-        site.start(server)
-    site.add(10, Mover).check(55)
+        site.carry(server, Origin(False, 99, 1), AskTurns((60,), True).pack(0))
+    site.run(0.2)
+    joint = site.add(3, Appender).add(1, JointAppender).workers[-1]
+    site.until(lambda: joint.done, 4.0)
+    assert joint.client.counters["turns awaited"] > 0
+    assert joint.client.counters["turns asked for"] == 1
 
 
 def test_a_crowd_returns_to_the_queue_when_turns_end(monkeypatch):
@@ -167,6 +194,22 @@ def test_without_contention_the_requests_are_those_of_the_previous_protocol():
         site.run(0.2)
         sent.append([(server, origin, data[:5], len(data)) for server, origin, data in site.sent])  # Versions differ.
     assert sent[0] == sent[1] != []
+
+
+@pytest.mark.parametrize("liar", [0, 1])
+def test_neither_stale_histories_nor_a_liar_make_a_client_queue(liar):
+    site = Crowd(liars={liar})
+    busy = UpdateReply(Status.BUSY, answer=QUEUE_UP + b"1")
+    site._lie = lambda origin, data: busy.pack(HEADER.unpack_from(data)[1]) if data[0] == Type.UPDATE else None
+    for _ in range(2):
+        site.add(1).workers[-1].submit = lambda now: None
+        site.run(0.5)
+    stale = site.workers[0]
+    Worker.submit(stale, site.now)
+    stale.go_on()
+    site.run(0.5)
+    assert (stale.done, stale.client.counters["retries"]) == (2, 1)
+    assert Type.ENQUEUE not in {payload[0] for _, _, payload in site.sent}
 
 
 def test_a_client_that_is_left_alone_stops_queueing():
@@ -234,12 +277,33 @@ def test_a_client_that_keeps_repairing_at_the_front_asks_for_turns():
     assert context.counters["turns asked for"] == 1
 
 
+@pytest.mark.parametrize(
+    ("waits_s", "turns"), [([5, 5], 0), ([5, 5, 5], 1), ([5, 5, *[0] * 30, 5], 0)], ids=["two", "three", "made up"]
+)
+def test_only_repeated_long_waits_cause_turns(waits_s, turns):
+    site = Crowd().add(1)
+    site.run(0.1)
+    context = site.workers[0].client._context
+    for seconds in waits_s:
+        place = Place(context, FOUGHT_FOR)
+        place._objects, place._joined, place.called_by, place._waits = (FOUGHT_FOR,), context.now() - seconds, 63, 1
+        place.finish()
+    assert site.turns() == turns
+
+
 def _waiter():
     """Return a site whose worker has just been called, and a function that lists its requests to join and leave."""
     site = _call_only(Crowd(), range(6))
     site.until(lambda: site.replicas[0]._queue.fronts[FOUGHT_FOR].client == 1)
     own = (0, site.workers[0].origin, Type.ENQUEUE)
     return site, lambda: [parse_to_server_untrusted(data, 1)[1] for *to, data in site.sent if (*to, data[0]) == own]
+
+
+def test_the_update_at_the_front_goes_to_all_replicas():
+    site, _ = _waiter()
+    site.sent.clear()
+    site.until(lambda: site.workers[0].done)
+    assert {server for server, _, data in site.sent if data[0] == Type.UPDATE} == set(range(6))
 
 
 def test_a_client_that_loses_the_front_leaves_and_joins_with_a_later_ticket():

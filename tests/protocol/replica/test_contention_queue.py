@@ -55,6 +55,12 @@ def test_the_lowest_ticket_is_first_even_if_another_was_called():
     assert site.join(THREE, 4) == [(THREE, b"0")]
 
 
+def test_the_lot_breaks_ties():
+    site = Site()
+    site.join(ONE, 5, lot=2)
+    assert site.join(TWO, 5, lot=1) == [(TWO, b"0")]
+
+
 def test_only_the_front_may_update_and_its_update_calls_the_next():
     site = Site()
     site.join(ONE, 1)
@@ -64,6 +70,16 @@ def test_only_the_front_may_update_and_its_update_calls_the_next():
         assert (reply.status, reply.answer) == (Status.BUSY, QUEUE_UP + b"1")
     reply, calls = site.update(ONE)
     assert (reply.status, calls) == (Status.ACCEPTED, [(TWO, b"1")])
+
+
+def test_only_the_front_may_send_a_barrier():
+    site = Site()
+    site.update(THREE, to=[1, 2])
+    site.join(TWO, 1)
+    for origin, status in ((ONE, Status.BUSY), (TWO, Status.ACCEPTED)):
+        request = site.showing(Kind.BARRIER, [site.view(A, range(1, 6))], origin.principal)
+        [reply] = site.deliver(0, origin, site.signed(request, 0))
+        assert parse_reply_untrusted(reply, ((A,),), 6)[1].status is status
 
 
 def test_a_replica_that_is_behind_bars_nobody():
