@@ -13,7 +13,7 @@ import atexit
 import select
 import signal
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 from types import SimpleNamespace, TracebackType
 from typing import Final
 
@@ -35,9 +35,6 @@ AWAKE_S: Final = 0.0001
 TICK_S: Final = 0.05
 """Interval of the timer signal that interrupts a read of the FUSE device that finds no request."""
 
-_NEXT_READER: Final = 1
-"""Number of runnable tasks to ignore: pyfuse3's next reader, which was woken when this task released the lock."""
-
 
 class ReadLock:
     """An unfair lock: the task that releases it may reacquire it before the woken waiter runs."""
@@ -45,10 +42,13 @@ class ReadLock:
     def __init__(self) -> None:
         self._held = False
         self._waiting = trio.lowlevel.ParkingLot()
+        self.woken = 0
+        """Number of waiters that have been woken and have yet to run."""
 
     async def __aenter__(self) -> None:
         while self._held:
             await self._waiting.park()
+            self.woken -= 1
         self._held = True
 
     async def __aexit__(
@@ -56,7 +56,7 @@ class ReadLock:
     ) -> None:
         self._held = False
         if self._waiting:
-            self._waiting.unpark()
+            self.woken += len(self._waiting.unpark())
 
 
 class ReadWatchdog:
@@ -107,6 +107,9 @@ class RequestWait:
         self._other = other
         self._blocks = blocks
         self._ticks = ticks
+        self.lock: Final = ReadLock()
+        """The lock that pyfuse3's workers hold while they wait here."""
+        self._runnable: Sized = ()
         self._polls: dict[int, select.poll] = {}
         self._turn_ends = 0.0
         self._last: trio.lowlevel.Task | None = None
@@ -131,12 +134,15 @@ class RequestWait:
         """Poll directly while no other task needs to run, and otherwise wait in trio.
 
         If the same task calls twice in a row, it handled its request without blocking, or the next reader would have
-        called instead.  The set of runnable tasks is then unchanged, so trio's run queue need not be checked.
+        called instead.  Tasks that it has woken then wait for the requests that follow at once, but never for a sleep.
         """
         task = trio.lowlevel.current_task()
-        while time.monotonic() < self._turn_ends and (task is self._last or _nothing_else_to_do()):
+        while time.monotonic() < self._turn_ends:
+            is_alone = len(self._runnable) <= self.lock.woken
+            if not is_alone and task is not self._last:
+                break
             self._last = task
-            events = busy_polling.poll(self._poll_of(fd), IDLE_S, AWAKE_S)
+            events = busy_polling.poll(self._poll_of(fd), IDLE_S if is_alone else AWAKE_S, AWAKE_S)
             if len(events) == 1 and events[0] == (fd, select.POLLIN):
                 return
             if (self._other, select.POLLIN) not in events or not self._serve_other():
@@ -146,17 +152,13 @@ class RequestWait:
                 return
         self._last = None
         await trio.lowlevel.wait_readable(fd)
-        self._turn_ends = time.monotonic() + TURN_S
+        self._turn_ends, self._runnable = time.monotonic() + TURN_S, run_queue()
         self._on_checkpoint()
 
 
 def stop_ticks() -> None:
     """Stop the SIGALRM timer.  A signal that arrives while trio closes its wakeup socket would print a traceback."""
     signal.setitimer(signal.ITIMER_REAL, 0)
-
-
-def _nothing_else_to_do() -> bool:
-    return len(run_queue()) <= _NEXT_READER
 
 
 def enable(
@@ -174,5 +176,8 @@ def enable(
         wait_readable=wait.readable,
     )
     pyfuse3.trio = SimpleNamespace(  # type: ignore[attr-defined]  # a global of its, not part of its interface
-        Lock=ReadLock, ClosedResourceError=trio.ClosedResourceError, open_nursery=trio.open_nursery, lowlevel=lowlevel
+        Lock=lambda: wait.lock,
+        ClosedResourceError=trio.ClosedResourceError,
+        open_nursery=trio.open_nursery,
+        lowlevel=lowlevel,
     )

@@ -166,51 +166,46 @@ async def test_it_can_be_cancelled(pipe: tuple[int, int]) -> None:
     assert scope.cancelled_caught
 
 
-async def test_what_else_there_is_to_do_is_asked_once_in_a_row_of_requests(pipe, monkeypatch) -> None:
-    asked = []
-
-    def nothing() -> bool:
-        asked.append(trio.lowlevel.current_task().name)
-        return True
-
-    async def read(times: int) -> None:
-        for _ in range(times):
-            await kernel.readable(pipe[0])
-
-    monkeypatch.setattr(request_loop, "_nothing_else_to_do", nothing)
+@pytest.fixture
+def timeouts(monkeypatch):
+    """The timeouts of the polls outside trio, in a turn that does not end."""
+    seen, poll = [], request_loop.busy_polling.poll
     monkeypatch.setattr(request_loop, "TURN_S", 60.0)
-    kernel = RequestWait(None)
-    os.write(pipe[1], b"x")
-    with trio.fail_after(30):
-        await read(1)
-        assert len(asked) == 0, "trio comes first"
-        await read(10)
-        assert len(asked) == 1
-        for reader in ("a", "b"):
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(read, 5, name=reader)
-        await read(10)
-    assert asked[1:3] == ["a", "b"]
-    assert len(asked) == 4
+    monkeypatch.setattr(request_loop.busy_polling, "poll", lambda *given: seen.append(given[1]) or poll(*given))
+    return seen
 
 
-async def test_after_a_wait_in_trio_it_is_asked_again(pipe, monkeypatch) -> None:
-    answers = [True, False, True]
-    monkeypatch.setattr(request_loop, "_nothing_else_to_do", lambda: answers.pop(0))
-    monkeypatch.setattr(request_loop, "TURN_S", 60.0)
-    kernel = RequestWait(None)
+async def test_it_does_not_sleep_while_a_task_that_a_request_woke_is_runnable(pipe, timeouts) -> None:
+    kernel, woken = RequestWait(None), trio.Event()
     os.write(pipe[1], b"x")
-    with trio.fail_after(30):
-        await kernel.readable(pipe[0])
-        await kernel.readable(pipe[0])
-        os.read(pipe[0], 10)
-        with trio.move_on_after(0.05):
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(woken.wait)
+        await trio.testing.wait_all_tasks_blocked()
+        for _ in range(2):  # The first begins the turn.
             await kernel.readable(pipe[0])
-        assert len(answers) == 2, "nothing came, so trio waited"
-        os.write(pipe[1], b"x")
+        woken.set()
         await kernel.readable(pipe[0])
+    assert timeouts == [request_loop.IDLE_S, request_loop.AWAKE_S]
+
+
+@pytest.mark.parametrize("is_reader", [False, True])
+async def test_a_new_reader_yields_to_any_task_but_another_reader(pipe, timeouts, is_reader) -> None:
+    kernel, woken = RequestWait(None), trio.Event()
+
+    async def read() -> None:
+        async with kernel.lock:
+            pass
+
+    os.write(pipe[1], b"x")
+    async with trio.open_nursery() as nursery:
+        async with kernel.lock:
+            nursery.start_soon(read if is_reader else woken.wait)
+            await trio.testing.wait_all_tasks_blocked()
+            await kernel.readable(pipe[0])
+        woken.set()
         await kernel.readable(pipe[0])
-    assert answers == []
+    assert timeouts == ([request_loop.IDLE_S] if is_reader else [])
+    assert kernel.lock.woken == 0
 
 
 @pytest.fixture
@@ -252,7 +247,6 @@ def test_nothing_ticks_where_nobody_reads(ticks: ReadWatchdog) -> None:
 
 async def test_only_waits_in_trio_are_reported_as_checkpoints(pipe, monkeypatch) -> None:
     """The driver skips its own checkpoint after each report, so a false one would starve its timers."""
-    monkeypatch.setattr(request_loop, "_nothing_else_to_do", lambda: True)
     monkeypatch.setattr(request_loop, "TURN_S", 60.0)
     reports = []
     kernel = RequestWait(None, on_checkpoint=lambda: reports.append(None))
