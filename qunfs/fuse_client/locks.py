@@ -10,7 +10,6 @@ import pyfuse3
 import trio
 
 from qunfs.fuse_client.binding.handlers import LockConflict, LockRequest
-from qunfs.fuse_client.binding.notifications import to_kernel
 from qunfs.fuse_client.caller_syscalls import call_of
 from qunfs.fuse_client.dentry_cache import DentryTracker
 from qunfs.locks.errors import Deadlock
@@ -80,7 +79,6 @@ class MountLocks:
         if request.is_flock and lock.exclusive and self._holds_shared(lock):
             # Release the shared lock first, as Linux does, so that two processes that both upgrade do not deadlock.
             self._locker.unlock(lock)
-        to_kernel.prepare()  # Otherwise it starts when the lock is granted, while all other waiters wait.
         who = self._handles[request.fh].credentials
         pending = self._locker.request(lock, who, wait=request.waits)
         if isinstance(pending.error, Deadlock) and await _waits_for_ofd_lock(request.context.pid):

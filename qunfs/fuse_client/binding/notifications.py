@@ -2,7 +2,7 @@
 
 Such a notification blocks in the kernel until other requests have been replied to.  A thread cannot be killed during
 that wait, and keeps its process's descriptors open.  So a killed mount would never exit, and those requests would never
-finish.  A helper process (notifier.py), started on first use, therefore does the waiting.
+finish.  A helper process (notifier.py) therefore does the waiting.
 """
 
 import fcntl
@@ -71,17 +71,14 @@ class Notifications:
     @contextmanager
     def connected(self, device: int) -> Iterator[None]:
         self._device = device
+        # Starting it on first use would delay the first grant of a lock, and all mounts that wait for that lock.
+        with suppress(OSError):  # The first notification tries again, and reports it.
+            self._notifier = _start_notifier(device)
         try:
             yield
         finally:
             self._device = None
             self._end_notifier()
-
-    def prepare(self) -> None:
-        """Start the notifier process now, if it is not running, so that the next notification does not wait for it."""
-        if self._device is not None and self._notifier is None:
-            with suppress(OSError):  # The next notification tries again, and reports it.
-                self._notifier = _start_notifier(self._device)
 
     async def send(self, *notifications: bytes) -> None:
         """Send notifications, and wait until the kernel has processed them in order.

@@ -59,9 +59,9 @@ def notifying(machines, client):
     top = machines.mount(client)
     (pid,) = mounts.daemons_of(top)
     try:
-        assert not children(pid)
+        (notifier,) = children(pid)
         lock_new_file(top / os.urandom(8).hex())
-        yield top, pid, *children(pid)
+        yield top, pid, notifier
     finally:
         ctypes.CDLL(None).umount2(bytes(top), MNT_FORCE)  # frees what hangs if the test has failed
         processes.send_signal(pid, signal.SIGCONT)
