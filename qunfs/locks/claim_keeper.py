@@ -286,7 +286,7 @@ class ClaimKeeper:
                 self._runtime.tell(f"object {self.obj:x}: a lock waits for room: {_FULL}")
             is_silent = any(one.answered < one.asked for one in rivals.blocking(requests[0]))
             return BEHIND_MAX_S if is_silent else self._pacing.outside(self._shared.new_name())
-        if self._await_hint() and all(one.waits and (one.is_blocked or rivals.offered(one)) for one in requests):
+        if self._await_hint() and all(one.waits and (rivals.blocking(one) or rivals.offered(one)) for one in requests):
             return BEHIND_MAX_S  # These polls only look for dead holders and waiters.
         ahead = min(rivals.ahead_of(request, self.claim) for request in requests)
         return self._pacing.behind(ahead, self._runtime.now().monotonic)

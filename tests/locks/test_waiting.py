@@ -134,6 +134,19 @@ async def test_with_hints_a_lock_costs_one_query_however_long_it_is_held(site, c
 
 
 @pytest.mark.usefixtures("_hints")
+async def test_waiters_do_not_poll_while_the_holder_has_yet_to_answer_a_recall(site, clock):
+    holder, *waiters = sites = [site() for _ in range(5)]
+    obj = await holder.create()
+    assert await holder.take(lock(obj))
+    holder.link.is_up, sent = False, counted(sites)
+    for one in waiters:
+        one.locker.request(lock(obj), ALICE, wait=True)
+    await trio.sleep(BEHIND_MAX_S / 2)
+    assert sent[ASK] == 1
+    assert sent[LOOK] <= 2 * len(waiters)
+
+
+@pytest.mark.usefixtures("_hints")
 async def test_a_locker_awaits_hints_for_few_files_and_polls_the_others(site, clock):
     holder, waiter, requests = site(), site(), []
     for number in range(40):
