@@ -2,8 +2,9 @@
 
 The kernel copies a buffered write into the page cache before sending it, and may keep those bytes whatever the reply.
 After a failed direct write, it truncates the file to its cached size, which would cut off data that other mounts have
-appended.  That SETATTR looks like one from ftruncate(2), so the mount tells them apart by the caller's system call or
-by the result of the last write.
+appended.  That SETATTR is identical to one from ftruncate(2), and a write from a bad address sends nothing before it.
+So unless /proc shows the caller's system call, the mount never shortens a file to the kernel's cached size.  It raises
+that size and fails, after which a second ftruncate succeeds and a second rollback changes nothing.
 """
 
 import errno
@@ -12,6 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 import pyfuse3
+import trio
 
 from qunfs.fuse_client.binding.handlers import Answer, T, Write
 from qunfs.fuse_client.caller_syscalls import SyscallKind, wait_for_purpose
@@ -21,6 +23,8 @@ from qunfs.vfs.files import FileTable
 from qunfs.vfs.open_file import Handle, OpenFile
 
 _MAY_TRUNCATE: Final = (SyscallKind.USES, SyscallKind.OPENS, SyscallKind.CLAIMS)
+_RAISE_S: Final = 1.0
+"""Maximum time that a SETATTR waits for the kernel's size to rise.  Dirty mmap pages delay that until its reply."""
 
 
 class FailedWrites:
@@ -28,10 +32,8 @@ class FailedWrites:
 
     def __init__(self, files: FileTable, kernel: KernelCaches, pages: PageCacheIO) -> None:
         self._files, self._kernel, self._pages = files, kernel, pages
-        self._failed: set[Handle] = set()
-        """The handles whose last write was a direct write that failed."""
-        self._rolled_back: set[Handle] = set()
-        """The handles whose last truncation followed such a write, so that the next one is the program's own."""
+        self._failed: dict[Handle, bool] = {}
+        """True for a handle whose last request was a failed direct write, False if it was a refused truncation."""
         self._mapped_errors: dict[OpenFile, Exception] = {}
         """Errors from writing back mmap pages that no fsync or close has reported yet."""
 
@@ -47,13 +49,13 @@ class FailedWrites:
                 self._mapped_errors[file] = error
                 self._kernel.misplaced(file)
             elif is_direct or request.flags & os.O_DIRECT:
-                self._failed.add(handle)
+                self._failed[handle] = True
             await self._pages.drop_written(file, request.offset, end)
             if request.mapped:
                 return len(request.data)
             raise
-        if (self._failed or self._rolled_back) and not request.mapped:
-            self._forget(handle)
+        if self._failed and not request.mapped:
+            self._failed.pop(handle, None)
         if written < len(request.data):
             await self._pages.drop_written(file, request.offset + written, end)
         return written
@@ -89,37 +91,43 @@ class FailedWrites:
     async def refuse_rollback(self, handle: Handle, size: int, thread: int, *, has_o_direct: bool = False) -> bool:
         """Raise EIO if a truncation may be the kernel's rollback of a failed write.  The kernel ignores that error.
 
-        Return True if the caller's intent is unknown but the file already has this size, so there is nothing to do.
+        Return True if the caller's intent is unknown but the file already has this size, so it must not be set.
         Return False if the truncation should proceed.
         """
-        file, has_failed = handle.file, handle in self._failed
-        may_hide_write = has_o_direct and handle not in self._rolled_back
-        self._forget(handle)
-        if has_failed:
-            self._rolled_back.add(handle)
-        if not self._may_be_kernels_size(file, size):
+        file, has_failed = handle.file, self._failed.get(handle, False)
+        follows_write = self._failed.pop(handle, has_o_direct)
+        if file.replicated is None:
+            may_lag = not self._files.is_here(file.known) or self._kernel.is_longer(file.object)
+            may_be_cached, is_suspect = size == file.size or may_lag, has_failed
+        else:
+            had = self._kernel.size_of(file.object)
+            may_be_cached = had.own <= size <= max(had.most, file.size)
+            is_suspect = has_failed or had.least <= size <= had.most
+        if not may_be_cached or (purpose := await wait_for_purpose(thread)) in _MAY_TRUNCATE:
             return False
-        if may_hide_write and file.replicated is not None:  # A write from a bad address fails without any request.
-            has_failed |= size >= self._kernel.size_of(file.object).least
-        if (purpose := await wait_for_purpose(thread)) is not SyscallKind.WRITES:
-            if purpose in _MAY_TRUNCATE or not has_failed:
+        if purpose is not SyscallKind.WRITES:
+            if not is_suspect:
                 return False
             await self._pages.fetch(handle)
-            if file.size == size:
-                return True
+            if size == file.size:
+                if file.replicated is not None:
+                    self._kernel.truncated(file.object, size)  # The kernel never ignores a SETATTR's reply.
+                return bool(size) or not file.known.loss  # Emptying must still clear the lost-writes flag.
+            # Growth destroys nothing.  It is refused at most once, because only a reply can lower the kernel's size.
+            if size > file.size and not follows_write:
+                return False
+            self._failed[handle] = False
+            trio.lowlevel.spawn_system_task(self._raise_size, file, raised := trio.Event())
+            with trio.move_on_after(_RAISE_S):
+                await raised.wait()
         raise pyfuse3.FUSEError(errno.EIO)
 
-    def _may_be_kernels_size(self, file: OpenFile, size: int) -> bool:
-        if file.replicated is None:
-            return size == file.size or not self._files.is_here(file.known) or self._kernel.is_longer(file.object)
-        had = self._kernel.size_of(file.object)
-        return had.own <= size <= max(had.most, file.size)
-
-    def _forget(self, handle: Handle) -> None:
-        self._failed.discard(handle)
-        self._rolled_back.discard(handle)
+    async def _raise_size(self, file: OpenFile, raised: trio.Event) -> None:
+        with suppress(*FAILURES):
+            await self._pages.raise_size(file)
+        raised.set()
 
     def released(self, handle: Handle) -> None:
-        self._forget(handle)
+        self._failed.pop(handle, None)
         if handle.file.handles == 1:
             self._mapped_errors.pop(handle.file, None)

@@ -270,9 +270,10 @@ class PageCacheIO:
             with suppress(OSError):
                 last = await file.draft.read(size - 1, 1) if size else b""
             then = (store(file.object, size - 1, last), drop_pages(file.object)) if last else ()
+            had = self._kernel.size_of(file.object)
+            had.most = max(had.most, size)
             # The second drop removes the stored byte, in case it was overwritten in the meantime.
             await self.drop_all(file, *then)
-            had = self._kernel.size_of(file.object)
             had.least, had.most = min(max(had.least, size), file.size), max(had.most, size)
             self._kernel.note_current(file, rebases)
 

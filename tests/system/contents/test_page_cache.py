@@ -6,6 +6,7 @@ import fcntl
 import mmap
 import os
 import time
+from contextlib import suppress
 
 import pytest
 
@@ -239,5 +240,77 @@ def test_a_direct_write_from_a_bad_address_cuts_nothing_off(paths):
     """No WRITE reaches the mount, so only /proc tells what the truncation is."""
     with opened(paths[0], os.O_WRONLY | os.O_DIRECT) as fd:
         write(paths[1], b"more", offset=len(OLD))
-        assert LIBC.pwrite(fd, None, ctypes.c_size_t(PAGE), ctypes.c_int64(2 * PAGES * PAGE)) == -1
+        write_from_bad_address(fd)
     assert paths[1].read_bytes() == OLD + b"more"
+
+
+def write_from_bad_address(fd):
+    assert LIBC.pwrite(fd, None, ctypes.c_size_t(PAGE), ctypes.c_int64(2 * PAGES * PAGE)) == -1
+
+
+def truncate_in_two_attempts(fd, size):
+    try:
+        os.ftruncate(fd, size)
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        os.ftruncate(fd, size)
+
+
+def test_a_bad_address_after_a_refused_write_cuts_nothing_off(full):
+    with opened(full[0], os.O_WRONLY | os.O_DIRECT) as fd:
+        write(full[1], b"more", offset=len(OLD))
+        with refused(errno.EDQUOT):
+            os.pwrite(fd, b"N" * PAGE, 2 * PAGES * PAGE)
+        write_from_bad_address(fd)
+    assert full[1].read_bytes() == OLD + b"more"
+
+
+@pytest.mark.parametrize("old", [b"", OLD], ids=["empty", "filled"])
+def test_bad_addresses_cut_nothing_off_if_fcntl_has_set_o_direct(full, old):
+    full[1].write_bytes(old)
+    with opened(full[0], os.O_WRONLY) as fd:
+        fcntl.fcntl(fd, fcntl.F_SETFL, os.O_DIRECT)
+        for turn in range(2):
+            write(full[1], b"more", offset=len(old) + 4 * turn)
+            write_from_bad_address(fd)
+            write_from_bad_address(fd)
+    assert full[1].read_bytes() == old + b"moremore"
+
+
+def test_a_dirty_mapping_does_not_block_the_refusal_of_a_rollback(full):
+    with opened(full[0], os.O_RDWR | os.O_DIRECT) as fd, mmap.mmap(fd, 0) as mapped:
+        write(full[1], b"more", offset=len(OLD))
+        mapped[:3] = OLD[:3]
+        write_from_bad_address(fd)
+        with suppress(OSError):  # The quota refuses the page.
+            mapped.flush()
+    assert full[1].read_bytes() == OLD + b"more"
+
+
+@pytest.mark.parametrize("change", [4, -4])
+def test_truncating_a_direct_descriptor_to_its_outdated_size_fails_at_most_once(full, change):
+    with opened(full[0], os.O_WRONLY | os.O_DIRECT) as fd:
+        os.truncate(full[1], len(OLD) + change)
+        truncate_in_two_attempts(fd, len(OLD))
+    assert len(full[1].read_bytes()) == len(OLD)
+
+
+def test_a_bad_address_does_not_regrow_a_shortened_file(full):
+    with opened(full[0], os.O_WRONLY | os.O_DIRECT) as fd:
+        os.truncate(full[1], 4)
+        write_from_bad_address(fd)
+    assert full[1].read_bytes() == OLD[:4]
+
+
+@pytest.mark.parametrize("flags", [os.O_WRONLY, os.O_RDWR])
+@pytest.mark.parametrize(("old", "new"), [(0, PAGE), (PAGE, 0), (PAGE, PAGE)])
+def test_a_new_descriptor_truncates_to_the_size_that_was_cached_before(full, flags, old, new):
+    os.truncate(full[1], old)
+    assert full[0].stat().st_size == old
+    os.truncate(full[1], new)
+    before = full[1].stat().st_mtime_ns
+    with opened(full[0], flags) as fd:
+        os.ftruncate(fd, old)
+        assert os.fstat(fd).st_mtime_ns > before
+    assert len(full[1].read_bytes()) == old
