@@ -46,10 +46,11 @@ class Recalls:
         self.passes: list[bytes] = []
         """The leases that the update may now tell the replicas to ignore (its *passes*), newest first."""
 
-    def wait_for(self, named: bytes) -> Running:
+    def wait_for(self, named: bytes, is_crowded: bool = False) -> Running:
         """Recall the leases that the replicas have named, and add each to ``passes``, so that the update can proceed.
 
         If a holder has delayed this update too often, do not wait, and add a wildcard that covers all its leases.
+        In a crowd, query each lease first: others have probably recalled it, and recalls would contend too.
         """
         leases = sorted(set(leases_in(named)), reverse=True)
         for holder in {holder_of(lease) for lease in leases}:
@@ -60,6 +61,8 @@ class Recalls:
                 if may_hide_updates(self._context, lease):
                     report_overtaking(self._context, lease, False)
             else:
+                if is_crowded and not self._context.passes.has(lease):
+                    yield from self._call(lease, CHECK)
                 yield from self._recall(lease)
                 self.passes.insert(0, lease)
 
