@@ -25,10 +25,12 @@ _FAIR_TRIPS: Final = 3
 """Round trips that an operation may take for each waiter that is served before it.  One is usual."""
 _LAST_CALLS_SHARE: Final = 0.5
 """Share of its time at the front for which a client waits for the last b calls of a quorum."""
+_SURE_SHARE: Final = 0.25
+"""Share of its time at the front, from the end of a wait, in which a failure means that a lower ticket has come."""
 _DELAY_MAX_S: Final = 1.0
 """Time lost beyond that after which a client asks for turns.  One wait counts for less than half, as servers stall."""
 _REPAIR_STEPS: Final = 4
-"""Number of failed steps that a repair at the front counts for.  Correct clients leave nothing to repair."""
+"""Number of failed steps that an operation with a repair at the front counts for.  Races can leave one too."""
 _COUNT_DIGITS: Final = 6
 _OBJECTS_KEPT: Final = 4_096
 
@@ -46,7 +48,10 @@ class Place:
         self._home: Final = home
         self._objects: tuple[int, ...] = ()
         self._ticket = self._lot = self._passed = self._waits = 0
-        self._joined = 0.0
+        self._joined = self._sure_until = 0.0
+        """When this operation began to wait, and until when no replica will have ended its time at the front."""
+        self._steps_counted = 0
+        """Number of failed steps that count towards turns already."""
         self._races_left = 0
         """Races to lose before trying the queue again, after the replicas have given no place, as during turns."""
         self._is_joint = False
@@ -68,12 +73,14 @@ class Place:
         self._races_left -= int(failed.contended)
         if told or (has_raced and failed.contended and self._races_left < 0):
             # Some replicas may have sent this client back.  If the others kept it first, they would stay out of step.
-            if self.called_by and (told or failed.agreed):
+            # A client that was only overtaken keeps its ticket, or the same clients would overtake it again.
+            if self.called_by and (failed.agreed or (told and context.now() > self._sure_until)):
                 self._ticket = 1 + max([self._ticket, told, *[self._next_time(obj) for obj in self._objects]])
                 self.leave()
             if told:
                 self._ticket, self._joined = self._ticket or told, self._joined or failed.began
             return True
+        self._steps_counted += 1
         return False
 
     def _suspend(self, objects: tuple[int, ...]) -> None:
@@ -106,6 +113,7 @@ class Place:
             return False
         has_changed = self._next_time(self._home) > before
         self.called_by, self._passed = phase.replied, self._passed + max(passed, int(has_changed))
+        self._sure_until = context.now() + _SURE_SHARE * hold_ms / 1000
         self._note_crowd(has_changed)
         return True
 
@@ -128,11 +136,11 @@ class Place:
         """Leave the queue after a success, and ask for turns if rivals keep wasting this client's time."""
         if self.called_by:
             if self.has_repaired:
-                lost(self._context, self._objects, _REPAIR_STEPS)
+                lost(self._context, self._objects, max(1, _REPAIR_STEPS - self._steps_counted))
             self._count_delay()
         self.leave(done)
         self._joined, self.has_repaired = 0.0, False
-        self._ticket = self._passed = self._waits = 0
+        self._ticket = self._passed = self._waits = self._steps_counted = 0
 
     def _count_delay(self) -> None:
         """Add up the time lost.  No replica can, because a rival may hold up each of them at another moment."""

@@ -35,13 +35,17 @@ def one_replica_hands_out_tickets() -> None:
     replace(update_round.credible, lambda _, told: max(told, default=(0, 0))[0], inside=UpdateRound.ticket)
 
 
-@mutant("a client joins when it is told to", QUEUE, LOSER)
+@mutant(
+    "a client joins when it is told to",
+    QUEUE,
+    f"{CROWD}::test_a_client_that_is_told_to_queue_does_not_race_again",
+)
 def tickets_are_ignored() -> None:
     """A client that is barred retries in vain."""
     returns(UpdateRound.ticket, 0)
 
 
-@mutant("a repair that fails joins", QUEUE, f"{CROWD}::test_readers_among_writers_cause_no_turns")
+@mutant("a repair that fails joins", QUEUE, f"{CROWD}::test_a_repair_that_is_barred_waits_in_the_queue")
 def repairs_never_queue() -> None:
     """A client that must repair a busy object is barred until it asks for turns."""
     returns(Place.is_needed, False, inside=repair)
@@ -160,6 +164,24 @@ def idle_rivals_excuse_a_delay() -> None:
 def repairs_at_the_front_are_free() -> None:
     """A rival leaves a half-done update before each of a client's."""
     returns(queueing.lost, None, inside=Place.finish)
+
+
+@mutant(
+    "a repair's count includes races", QUEUE, f"{CROWD}::test_races_before_a_repair_at_the_front_are_not_counted_twice"
+)
+def races_count_twice() -> None:
+    """Three correct mounts in one directory ask for turns now and then."""
+    wrap(Place.finish, lambda real, self, done=None: (setattr(self, "_steps_counted", 0), real(self, done))[1])
+
+
+@mutant(
+    "an overtaken client keeps its ticket",
+    QUEUE,
+    f"{CROWD}::test_three_clients_that_pause_between_updates_need_no_turns",
+)
+def the_overtaken_go_to_the_back() -> None:
+    """The same two clients overtake a third until it asks for turns."""
+    queueing._SURE_SHARE = 0.0
 
 
 @mutant("operations try the queue after turns", QUEUE, f"{CROWD}::test_a_crowd_returns_to_the_queue_when_turns_end")

@@ -2,12 +2,15 @@
 
 from collections import Counter
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 
 from qunfs.adversary.adaptive_liars import KINDS
+from qunfs.protocol.client import lease_recall
 from qunfs.protocol.client.queueing import Place
 from qunfs.protocol.model.history import Kind
+from qunfs.protocol.model.lease import CHECK, LEASE_BYTES
 from qunfs.protocol.model.messages import HEADER, QUEUE_UP, AskTurns, Status, Type, UpdateReply
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
@@ -277,6 +280,18 @@ def test_a_client_that_keeps_repairing_at_the_front_asks_for_turns():
     assert context.counters["turns asked for"] == 1
 
 
+def test_races_before_a_repair_at_the_front_are_not_counted_twice():
+    site = Crowd().add(1)
+    site.run(0.1)
+    context = site.workers[0].client._context
+    place, context.losses[FOUGHT_FOR] = Place(context, FOUGHT_FOR), 4
+    for _ in range(3):
+        assert not place.is_needed(Mock(ticket=int, turn=float, contended=True), has_raced=False)
+    place._objects, place._joined, place.called_by, place.has_repaired = (FOUGHT_FOR,), context.now(), 63, True
+    place.finish()
+    assert (context.losses.get(FOUGHT_FOR), site.turns()) == (5, 0)
+
+
 @pytest.mark.parametrize(
     ("waits_s", "turns"), [([5, 5], 0), ([5, 5, 5], 1), ([5, 5, *[0] * 30, 5], 0)], ids=["two", "three", "made up"]
 )
@@ -309,11 +324,66 @@ def test_the_update_at_the_front_goes_to_all_replicas():
 def test_a_client_that_loses_the_front_leaves_and_joins_with_a_later_ticket():
     site, requests = _waiter()
     site.run(0.003)
-    Rival(site, 1, "forged_tickets").forged_tickets()
-    site.run(0.02)
+    Rival(site, 1, "forged_tickets")._join(range(3))
+    site.until(lambda: len(requests()) >= 3, 0.1)
     first, leaving, second = requests()
     assert (leaving.lot, leaving.hold_ms) == (first.lot, 0)
     assert second.ticket > first.ticket
+
+
+def test_a_client_that_is_overtaken_at_all_replicas_keeps_its_ticket():
+    site, requests = _waiter()
+    site.run(0.003)
+    Rival(site, 1, "forged_tickets").forged_tickets()
+    site.run(0.02)
+    first, second = requests()
+    assert (second.ticket, second.lot) == (first.ticket, first.lot)
+
+
+class Pausing(Worker):
+    """A client that pauses for up to two round trips between its updates, as a program on a mount does."""
+
+    def _next(self):
+        self.site.clock.after(self.site.chance.uniform(0, 0.02), super()._next)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_three_clients_that_pause_between_updates_need_no_turns(seed):
+    Crowd(seed=seed).add(3, Pausing).check(seconds=3.0)
+
+
+def test_a_crowd_does_not_recall_a_lease_that_is_over(monkeypatch):
+    context, lease, sent = Worker(Crowd(), 1).client._context, bytes(LEASE_BYTES), []
+
+    def call_lease(_context, _update, _credentials, lease, method, _argument):
+        sent.append(method)
+        context.passes.add_returned(lease)
+        yield from ()
+
+    monkeypatch.setattr(lease_recall, "call_lease", call_lease)
+    list(lease_recall.Recalls(context, None, CREDENTIALS).wait_for(lease, is_crowded=True))
+    assert sent == [CHECK]
+
+
+def test_a_repair_that_is_barred_waits_in_the_queue():
+    site = Crowd()
+    rival = Rival(site, 0, "barriers")
+    rival._act = lambda: None
+    for act in (rival.methods, rival.methods, rival.barriers, rival.forged_tickets):
+        act()
+        site.run(0.02)
+    (worker,) = site.add(1).workers
+    site.until(lambda: worker.done, 2.0)
+    assert (worker.client.counters["waits in queue"], worker.client.counters["copy"], site.turns()) == (1, 2, 0)
+
+
+def test_a_client_that_is_told_to_queue_does_not_race_again():
+    site = Crowd()
+    (worker,) = site.add(1).workers
+    site.run(0.05)
+    Rival(site, 0, "forged_tickets")
+    site.until(lambda: worker.client.counters["waits in queue"], 0.3)
+    assert worker.client.counters["retries"] == 1
 
 
 def test_an_operation_that_keeps_losing_the_front_asks_for_turns():
