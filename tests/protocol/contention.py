@@ -256,6 +256,12 @@ class Rival:
             self.methods()
             self.site.clock.after(self.site.round_trip / 10, self.forged_tickets)
 
+    def late_updates(self) -> None:
+        """Send an update just before the time at the front is up, so that replicas do not count it as wasted."""
+        if self._has_held_up(0.8 * HOLD_MAX_S / self.site.round_trip):
+            self.methods()
+            self.site.clock.after(self.site.round_trip / 10, self.forged_tickets)
+
     # ---- means
 
     def _is_due(self, key: int, every_s: float, first_s: float = 0.0) -> bool:

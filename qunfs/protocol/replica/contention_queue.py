@@ -22,6 +22,8 @@ PLACES_MAX: Final = 1_024
 """Maximum number of places of one client.  A waiter takes one for each object, and each message may visit them all."""
 CALLS_MAX: Final = 8
 """Maximum number of replies to one request.  A rival could otherwise flood a waiter by stepping in and out."""
+_WASTE_SHARE: Final = 0.1
+"""Share of the time for which a client may be at an object's front without updating it."""
 _FLOORS_KEPT: Final = 8_192
 
 
@@ -75,6 +77,8 @@ class ContentionQueue(Generic[_Origin]):
         self._by_origin: dict[_Origin, list[Waiter[_Origin]]] = {}
         self._floors: Recent[tuple[int, int], int] = Recent(_FLOORS_KEPT)
         """Map from (object, client) to the lowest ticket that counts for the client, since it was last at the front."""
+        self._repaid_at: Recent[tuple[int, int], float] = Recent(_FLOORS_KEPT)
+        """Map from the same keys to the time at which the client has made up for the time that it wasted there."""
         self._held_s: dict[tuple[int, int], float] = {}
         """Map from (object, client) to the time that the client has been at the front since it last left it."""
         self._last_called: dict[tuple[int, int], tuple[_Origin, int]] = {}
@@ -83,7 +87,9 @@ class ContentionQueue(Generic[_Origin]):
 
     def join(self, waiter: Waiter[_Origin], rights: Rights, now: float) -> None:
         """Add a waiter, in place of an earlier request for the same operation."""
-        if not self._has_room(waiter):
+        repaid_at = max([self._repaid_at.get((obj, waiter.client)) or now for obj in waiter.objects])
+        left_s = _hold_max_s(rights) - _WASTE_SHARE * max(0.0, repaid_at - now)
+        if left_s <= 0 or not self._has_room(waiter):
             self.leave(waiter.origin, now, waiter.request.lot)
             self.to_call.append(waiter)
             return
@@ -92,7 +98,7 @@ class ContentionQueue(Generic[_Origin]):
             waiter.passed = old.passed if old.number == waiter.number else 0
             waiter.time = old.time
             self._drop(old, [obj for obj in old.objects if obj not in waiter.objects])
-        waiter.hold_s = min(waiter.request.hold_ms / 1000, _hold_max_s(rights))
+        waiter.hold_s = min(waiter.request.hold_ms / 1000, left_s)
         self._places[waiter.client] += len(waiter.objects)
         self._waiters.append(waiter)
         self._by_origin.setdefault(waiter.origin, []).append(waiter)
@@ -157,8 +163,16 @@ class ContentionQueue(Generic[_Origin]):
         self._places[waiter.client] -= len(waiter.objects)
         for obj in objects:
             if (obj, waiter.client) in self._held_s and (is_earned or self._was_last_called(waiter, obj)):
+                if not is_earned:
+                    self._note_waste((obj, waiter.client))
                 del self._held_s[obj, waiter.client], self._last_called[obj, waiter.client]
                 self._send_back(waiter.client, obj, ticket if is_earned else max(ticket, _after(waiter)))
+
+    def _note_waste(self, key: tuple[int, int]) -> None:
+        """Shorten a client's next times at the front.  The debt is bounded, since a dead machine may leave many."""
+        now = self._charged
+        repaid_at = max(now, self._repaid_at.get(key) or now) + self._held_s[key] / _WASTE_SHARE
+        self._repaid_at.put(key, min(repaid_at, now + 2 * HOLD_MAX_S / _WASTE_SHARE))
 
     def _was_last_called(self, waiter: Waiter[_Origin], obj: int) -> bool:
         """Return whether a waiter's leaving ends its client's time at the front.  Another's would only reset it."""

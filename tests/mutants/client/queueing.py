@@ -10,8 +10,6 @@ from tests.mutants.patching import replace, returns, wrap
 
 QUEUE = "docs/internals/protocol.md, the queue"
 CROWD = "tests/protocol/client/test_queueing.py"
-TAKING = "tests/protocol/replica/test_time_slicing.py"
-ONLY_QUEUES = f"{TAKING}::test_a_rival_that_only_queues_leaves_a_correct_client_half_its_speed[just_in_time]"
 NO_CONTENTION = f"{CROWD}::test_neither_stale_histories_nor_a_liar_make_a_client_queue"
 LOSER = f"{CROWD}::test_a_client_that_loses_the_front_leaves_and_joins_with_a_later_ticket"
 LONG_WAITS = f"{CROWD}::test_only_repeated_long_waits_cause_turns"
@@ -115,7 +113,7 @@ def waiters_never_give_up() -> None:
     returns(queueing.ask_for_turns, None, inside=Place.wait)
 
 
-@mutant("who loses time asks for turns", QUEUE, ONLY_QUEUES)
+@mutant("who loses time asks for turns", QUEUE, f"{LONG_WAITS}[three]")
 def lost_time_is_not_counted() -> None:
     """A rival wastes its time at the front again and again."""
     returns(Place._count_delay, None)
@@ -150,7 +148,7 @@ def nothing_excuses_a_delay() -> None:
     wrap(queueing._fair_trips, lambda real, _: real(0))
 
 
-@mutant("only updates excuse a delay", QUEUE, ONLY_QUEUES)
+@mutant("only updates excuse a delay", QUEUE, f"{LONG_WAITS}[many short]")
 def idle_rivals_excuse_a_delay() -> None:
     """A read-only client takes three quarters of another's speed."""
     wrap(queueing._fair_trips, lambda real, passed: real(max(1, passed)))

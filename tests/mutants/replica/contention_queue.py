@@ -170,3 +170,9 @@ def waiters_stay_during_turns() -> None:
 def old_clusters_have_a_queue() -> None:
     """A rival bars clients that cannot queue."""
     replace(Replica._has_queue, lambda self, objects: True)
+
+
+@_rule("wasted time is limited", "test_a_client_that_wastes_its_time_at_the_front_gets_a_tenth")
+def wasted_time_is_free() -> None:
+    """A read-only client holds the front for most of the time, until somebody asks for turns."""
+    returns(ContentionQueue._note_waste, None)

@@ -161,7 +161,8 @@ def test_updates_of_several_objects_do_not_deadlock():
 
 def test_a_joint_update_asks_for_turns_if_only_one_of_its_objects_has_them():
     site = _with_ledgers()
-    Rival(site, 0, "last_tickets", 61)
+    for rival in range(12):  # Each may spend a tenth of the time at the front.
+        Rival(site, rival, "last_tickets", 61)
     for server in range(6):
         site.carry(server, Origin(False, 99, 1), AskTurns((60,), True).pack(0))
     site.run(0.2)
@@ -293,7 +294,9 @@ def test_races_before_a_repair_at_the_front_are_not_counted_twice():
 
 
 @pytest.mark.parametrize(
-    ("waits_s", "turns"), [([5, 5], 0), ([5, 5, 5], 1), ([5, 5, *[0] * 30, 5], 0)], ids=["two", "three", "made up"]
+    ("waits_s", "turns"),
+    [([5, 5], 0), ([5, 5, 5], 1), ([5, 5, *[0] * 30, 5], 0), ([0.035] * 100, 1)],
+    ids=["two", "three", "made up", "many short"],
 )
 def test_only_repeated_long_waits_cause_turns(waits_s, turns):
     site = Crowd().add(1)

@@ -55,6 +55,26 @@ def test_the_lowest_ticket_is_first_even_if_another_was_called():
     assert site.join(THREE, 4) == [(THREE, b"0")]
 
 
+def test_a_client_that_wastes_its_time_at_the_front_gets_a_tenth():
+    site, held = Site(), 0
+    for _ in range(1000):
+        site.join(ONE, 0)
+        held += A in site.replica._queue.fronts
+        site.after(0.01)
+        site.leave(ONE)
+        site.after(0.01)
+    assert 200 <= held <= 200 + 51  # A tenth of 20 s, and 0.5 s at first.
+
+
+def test_time_at_the_front_that_ends_with_an_update_is_not_wasted():
+    site = Site()
+    for _ in range(3):
+        assert site.join(ONE, 0) == [(ONE, b"0")]
+        site.after(0.4)
+        assert A in site.replica._queue.fronts
+        site.update(ONE)
+
+
 def test_the_lot_breaks_ties():
     site = Site()
     site.join(ONE, 5, lot=2)

@@ -235,6 +235,7 @@ IN_THE_QUEUE = [
     "many_connections",
     "just_in_time",
     "slow_updates",
+    "late_updates",
 ]
 
 
