@@ -17,7 +17,7 @@ from qunfs.locks.claim_validity import ClaimObservation, ClaimValidity
 from qunfs.locks.claims import Claim, FileClaims
 from qunfs.locks.competing_claims import CompetingClaims
 from qunfs.locks.errors import LockLost, LocksUnavailable
-from qunfs.locks.interfaces import ClockReading
+from qunfs.locks.interfaces import AsyncRuntime, ClockReading
 from qunfs.locks.locker_state import LockerState
 from qunfs.locks.poll_pacing import BEHIND_MAX_S, PollPacing
 from qunfs.locks.ranges import EVERYTHING, Lock, Span, covers, distinct, including, outline
@@ -50,6 +50,27 @@ _REFUSALS: Final = {
     nfsstat3.NFS3ERR_ACCES: "the user may no longer open the file",
     nfsstat3.NFS3ERR_STALE: "the file was removed elsewhere, and nobody has kept a lock on it",
 }
+
+
+class _Job:
+    """Work that runs in a task of its own."""
+
+    def __init__(self, runtime: AsyncRuntime, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        self.done: Final = runtime.signal()
+        self.error: Exception | None = None
+        runtime.spawn(lambda: self._run(work))
+
+    async def _run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        try:
+            await work()
+        except Exception as error:  # Whatever the error is, the keeper must keep answering other clients.
+            self.error = error
+        self.done.set()
+
+
+def _only_took_offer(old: Claim, new: Claim) -> bool:
+    """Return whether all ranges of ``new`` have been reserved ever since ``old``.  Only a recall ends an offer."""
+    return new.asked == old.asked and all(covers((*old.held, *old.offered), span) for span in new.held)
 
 
 class ClaimKeeper:
@@ -348,7 +369,7 @@ class ClaimKeeper:
 
     async def _discard(self) -> None:
         due, losers, obj = self._discards, set(self.losers), 0 if self._spares_file else self.obj
-        await self._run_with_keepalive(lambda: self._shared.cached.discard(obj, losers))
+        await self._wait_with_keepalive(_Job(self._runtime, lambda: self._shared.cached.discard(obj, losers)))
         self._discards -= due
         if not self._discards:
             self.losers = set()
@@ -407,7 +428,9 @@ class ClaimKeeper:
         self._is_greedy, self._spent = bool(wanted) and not self._is_contended() and shared.has_room(), held
         keeps_all = old is not None and all(covers(held, span) for span in old.held)
         publishing = self._claims.publish(self.obj, claim, self._who, old is None, self._is_greedy, keeps_all=keeps_all)
-        view = await self._send_and_grant(publishing, claim)
+        # Nobody else can lock an offered range, so the file is refreshed while the offer is being accepted.
+        early = (old, self._start_refresh()) if old is not None and old.offered else None
+        view = await self._send_and_grant(publishing, claim, early)
         if old is not None and not keeps_all:
             self._pacing.released(self._runtime.now().monotonic)
         if view.status is nfsstat3.NFS3ERR_INVAL:
@@ -434,7 +457,8 @@ class ClaimKeeper:
         Writes that cannot be committed now are discarded.  Committed later, they would overwrite the next holder's
         data.
         """
-        error = await self._run_with_keepalive(lambda: self._shared.cached.settle(self.obj, set(self.users)))
+        job = _Job(self._runtime, lambda: self._shared.cached.settle(self.obj, set(self.users)))
+        error = await self._wait_with_keepalive(job)
         if error is not None:
             self._runtime.tell(f"object {self.obj:x}: cannot commit the writes made under a lock: {error}")
             self._doom(self.users)
@@ -446,7 +470,7 @@ class ClaimKeeper:
             self.unclosed.clear()
         return True
 
-    async def _grant_new_spans(self) -> None:
+    async def _grant_new_spans(self, early: tuple[Claim, _Job] | None) -> None:
         """Refresh the cached file, and grant the requests that newly claimed ranges cover."""
         claim = self.claim
         if claim is None or self._must_withdraw:
@@ -454,16 +478,20 @@ class ClaimKeeper:
         spans = self._unspent(claim)
         grantable = [one for one in self._free_requests() if not one.is_test and covers(spans, one.lock.span)]
         if not self._is_alone and (grantable or self._has_everything()):
-            if not await self._refresh(grantable) or self.claim is None or self._must_withdraw:
+            job = early[1] if early is not None and _only_took_offer(early[0], claim) else None
+            if not await self._refresh(grantable, job) or self.claim is None or self._must_withdraw:
                 return
             self._is_alone = self._has_everything()
         if grantable or self._is_alone:
             self._serve(self._unspent(claim), self._runtime.now())
             self._spent = claim.held
 
-    async def _refresh(self, grantable: Sequence[Request]) -> bool:
+    def _start_refresh(self) -> _Job:
+        return _Job(self._runtime, lambda: self._shared.cached.refresh(self.obj))
+
+    async def _refresh(self, grantable: Sequence[Request], job: _Job | None = None) -> bool:
         await self._shared.bell.catch_up()
-        error = await self._run_with_keepalive(lambda: self._shared.cached.refresh(self.obj))
+        error = await self._wait_with_keepalive(job or self._start_refresh())
         if error is not None:
             self._refuse(grantable, LocksUnavailable(f"cannot refresh the file before locking it: {error}"))
         return error is None
@@ -478,25 +506,15 @@ class ClaimKeeper:
     def _has_everything(self) -> bool:
         return self._is_greedy and self.claim is not None and self.claim.held == (EVERYTHING,)
 
-    async def _run_with_keepalive(self, work: Callable[[], Coroutine[Any, Any, None]]) -> Exception | None:
-        """Run slow work in another task, and meanwhile keep answering other clients, so that they revoke no lock.
+    async def _wait_with_keepalive(self, job: _Job) -> Exception | None:
+        """Wait for slow work, and meanwhile keep answering other clients, so that they revoke no lock.
 
         Return the exception that the work raised, or None.
         """
-        done, errors = self._runtime.signal(), []
-
-        async def task() -> None:
-            try:
-                await work()
-            except Exception as error:  # Whatever the error is, this task must keep answering other clients.
-                errors.append(error)
-            done.set()
-
-        self._runtime.spawn(task)
-        while not await done.wait(BUSY_S):
+        while not await job.done.wait(BUSY_S):
             with contextlib.suppress(QunfsError):
                 await self._show_life()
-        return errors[0] if errors else None
+        return job.error
 
     async def _show_life(self) -> None:
         """Answer other clients' requests for claimed ranges with "busy", so that they do not revoke the claim."""
@@ -508,16 +526,22 @@ class ClaimKeeper:
     # --- replies from the replicas ------------------------------------------------------------------------------------
 
     async def _send_and_grant(
-        self, operation: Coroutine[Any, Any, FileClaims], published: Claim | None = None
+        self,
+        operation: Coroutine[Any, Any, FileClaims],
+        published: Claim | None = None,
+        early: tuple[Claim, _Job] | None = None,
     ) -> FileClaims:
-        """Run a lock operation, and grant or refuse requests according to its reply."""
+        """Run a lock operation, and grant or refuse requests according to its reply.
+
+        ``early`` is a claim with an offer, and a refresh that began after that offer was seen.
+        """
         view = await self._send_and_record(operation, published)
         if view.status is nfsstat3.NFS3ERR_STALE and self._shared.has_removed(self.obj):
             self._is_alone = await self._refresh(self._free_requests())  # No other client can lock a removed file.
             self._serve((), self._runtime.now())
         elif view.status in _REFUSALS:
             self._refuse(self._free_requests(), LocksUnavailable(_REFUSALS[view.status]))
-        await self._grant_new_spans()
+        await self._grant_new_spans(early)
         return view
 
     async def _send_and_record(

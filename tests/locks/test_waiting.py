@@ -146,6 +146,31 @@ async def test_waiters_do_not_poll_while_the_holder_has_yet_to_answer_a_recall(s
     assert sent[LOOK] <= 2 * len(waiters)
 
 
+@pytest.mark.parametrize("is_late", [False, True])
+async def test_a_waiter_refreshes_as_it_accepts_an_offer_and_again_if_that_was_withdrawn(site, clock, is_late):
+    holder, slow, other = sites = [site() for _ in range(3)]
+    obj, events = await holder.create(), []
+    request, others = await queue_up(sites, obj)
+    update = slow.link.update
+
+    async def accept(call):
+        slow.link.update = update
+        if is_late:
+            await others.outcome()
+            other.locker.unlock(lock(obj))
+        await trio.sleep(0.5)
+        events.append("accept")
+        return await update(call)
+
+    async def refresh(_):
+        events.append("refresh")
+
+    slow.link.update, slow.locks.refresh = accept, refresh
+    holder.locker.unlock(lock(obj))
+    assert await request.outcome() is None
+    assert events == ["refresh", "accept", *["refresh"] * is_late]
+
+
 @pytest.mark.usefixtures("_hints")
 async def test_a_locker_awaits_hints_for_few_files_and_polls_the_others(site, clock):
     holder, waiter, requests = site(), site(), []

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Any
 
-from qunfs.locks import claims, poll_pacing, recall_tracker
+from qunfs.locks import claim_keeper, claims, poll_pacing, recall_tracker
 from qunfs.locks.claim_keeper import ClaimKeeper
 from qunfs.locks.competing_claims import CompetingClaims
 from qunfs.locks.poll_pacing import PollPacing
@@ -234,3 +234,13 @@ def each_waiter_recalls() -> None:
 def new_holders_are_recalled() -> None:
     """Each handover costs two more updates."""
     replace(recall_tracker._shows_life, lambda old, new: new.answered > old.answered)
+
+
+@mutant(
+    "4: a withdrawn offer needs another refresh",
+    WHERE,
+    f"{TESTS}::test_a_waiter_refreshes_as_it_accepts_an_offer_and_again_if_that_was_withdrawn[True]",
+)
+def early_refreshes_always_count() -> None:
+    """A slow waiter misses what the holder before it has written."""
+    returns(claim_keeper._only_took_offer, True)
