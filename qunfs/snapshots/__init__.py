@@ -7,6 +7,7 @@ which means that they keep them until an expiry date.  Replicas store no part of
 * :mod:`qunfs.snapshots.table` stores the metadata rows as a hash tree, the *table*, and runs queries on it.
 * :mod:`qunfs.snapshots.catalog` lists snapshots.  A ``Snapshot`` combines the servers' ``CatalogEntry`` with the
   ``SnapshotHeader``, the block that points to the table.
-* :mod:`qunfs.snapshots.restoring` and :mod:`qunfs.snapshots.exact_restore` restore files from a snapshot.
+* :mod:`qunfs.snapshots.restoring` and :mod:`qunfs.snapshots.exact_restore` restore files from a snapshot, after
+  :mod:`qunfs.snapshots.volume_check` has approved their destination.
 * :mod:`qunfs.snapshots.scrubbing` and :mod:`qunfs.snapshots.retention` repair, prolong and drop snapshots.
 """

@@ -3,19 +3,22 @@
 import secrets
 import time
 from collections.abc import Collection, Iterable, Mapping
+from functools import partial
 from typing import Final
 
+from qunfs.dump.lines import ObjectMetadata
 from qunfs.mirror.namespace import is_local
-from qunfs.nfs.types import RENAME_EXCHANGE, RENAME_NOREPLACE, nfsstat3, sattr3
+from qunfs.nfs.types import RENAME_EXCHANGE, RENAME_NOREPLACE, ftype3, nfsstat3, sattr3
 from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import ROOT, is_directory
 from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots.restoring import DRAFT, Destination, Restore
-from qunfs.snapshots.tree_diff import Change, Pair, Path, list_directory, pairs, path_text
+from qunfs.snapshots.tree_diff import Change, ObjectError, Pair, Path, list_directory, pairs, path_text
 
 KEPT: Final = b".replaced-"
 _KEPT_MODE: Final = 0o700
+_LACKS_CONTENTS: Final = "the snapshot lacks its contents, so it is left as it is"
 
 
 class ExactRestore(Restore):
@@ -26,10 +29,12 @@ class ExactRestore(Restore):
     _replaced: Destination | None = None
     _staying: Mapping[Path, Collection[bytes]] = {}
     """Map from the path of each directory that must keep its id to the names of the earlier backups in it."""
+    _spared: dict[str, int]
+    """Map from path to the live file that stays there, because the snapshot lacks its contents."""
     _is_exact = True
 
     def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:
-        self._staying = self._find_staying(target, old, there)
+        self._staying, self._spared = self._find_staying(target, old, there), {}
         for change in found:
             if change.kind == "added" and self._is_in_backup(change.path):
                 continue
@@ -38,11 +43,15 @@ class ExactRestore(Restore):
             self.done.plan.add({"removed": "restore", "changed": "replace", "added": "remove"}[change.kind], change)
         for a, b in pairs(self._old, self._live, (old, there), names := list(target)):
             was, now = self._old.item(a), self._live.item(b)
-            if was and now and (is_local(was.attributes) or (a in self._damaged and was.target != now.target)):
-                raise LocalError(f"{path_text(names)}: the snapshot lacks its contents; move it away, or use --to")
+            is_lost = was and now and (is_local(was.attributes) or (a in self._damaged and was.target != now.target))
+            if is_lost and b and now and now.attributes.type == ftype3.NF3REG:
+                self._spared[path_text(names)], self.done.reasons[path_text(names)] = b, _LACKS_CONTENTS
             if self._live.is_volume(b) and self._moves_aside(tuple(names)):
                 self.done.reasons[path_text(names)] = "the snapshot lacks this volume, so it is in the replaced tree"
         self._links.clear()  # These hard links point into the tree that will be replaced.
+
+    def _is_merged(self, path: Path) -> bool:
+        return tuple(path) in self._staying
 
     def _is_unchanged(self) -> bool:
         return not self.done.plan.names and self._live.is_complete()
@@ -73,11 +82,20 @@ class ExactRestore(Restore):
     async def _restore(self, old: int, place: Destination) -> None:
         if not place.there or self._is_unchanged():
             await super()._restore(old, place)
+        elif self._text(place) in self._spared:
+            self._skip(place, _LACKS_CONTENTS)
         elif self._staying:
             await self._swap_entries(old, place.there, place, min(self._staying, key=len))
         else:
             self._replaced = place._replace(there=None)
             await super()._restore(old, self._replaced)
+
+    async def _restore_name(self, old: int, item: ObjectMetadata, place: Destination) -> None:
+        live = self._spared.get(self._text(place)) if self._spared else None
+        if live and (place.there or not (await self._service.link(SUPERUSER, live, place.where, place.name)).status):
+            self._skip(place, _LACKS_CONTENTS)
+        else:
+            await super()._restore_name(old, item, place)
 
     async def _name(self, old: int, place: Destination, flags: int) -> None:
         if place != self._replaced:
@@ -87,10 +105,9 @@ class ExactRestore(Restore):
         # rerun would overwrite them.
         draft, kept = place._replace(name=self._draft(old)), await self._name_to_keep(place.where, place.name)
         await self._move(draft, kept)
-        swapped = await self._service.rename(SUPERUSER, kept.where, kept.name, place.where, place.name, RENAME_EXCHANGE)
-        if swapped.status is not nfsstat3.NFS3_OK:
+        if (status := await self._rename(kept, place, RENAME_EXCHANGE, live=place)) is not nfsstat3.NFS3_OK:
             await self._move(kept, draft)
-            raise LocalError(f"{self._text(place)}: {swapped.status.name}; move it away, and run this again")
+            raise LocalError(f"{self._text(place)}: {status.name}; move it away, and run this again")
         self.done.replaced, self.done.kept = 1, self._text(kept)
 
     async def _swap_entries(self, old: int, top: int, place: Destination, path: Path) -> None:
@@ -104,11 +121,14 @@ class ExactRestore(Restore):
         self._path.append(place.name)
         remaining = {draft.name, *self._staying[path]}
         for name, obj in self._old.entries(old):
-            if (*path, name) in self._staying and (live := self._live.child(top, name)):
-                remaining.add(name)
-                await self._swap_entries(obj, live, Destination(top, name, live), (*path, name))
-            else:
-                await super()._restore(obj, Destination(built, name, self._live.child(built, name)))
+            with self._reporting(Destination(top, name)):
+                if (*path, name) in self._staying and (live := self._live.child(top, name)):
+                    remaining.add(name)
+                    await self._swap_entries(obj, live, Destination(top, name, live), (*path, name))
+                else:
+                    remaining.add(name)  # If this name cannot be built, the live one stays.
+                    await super()._restore(obj, Destination(built, name, self._live.child(built, name)))
+                    remaining.remove(name)
         names = await list_directory(self._service, top)
         if going := [name for name in names if name not in remaining]:
             kept, now = await self._name_to_keep(top, b""), self._live.item(top)
@@ -118,10 +138,13 @@ class ExactRestore(Restore):
             self.done.also_kept += filter(None, [self.done.kept])
             self.done.kept = self._text(kept)
             for name in going:
-                await self._move(Destination(top, name), Destination(aside, name))
+                with self._reporting(Destination(top, name)):
+                    await self._move(Destination(top, name), Destination(aside, name))
         for name in await list_directory(self._service, built):
-            await self._move(Destination(built, name), Destination(top, name))
-        self._check((await self._service.rmdir(SUPERUSER, top, draft.name)).status, draft)
+            with self._reporting(Destination(top, name)):
+                await self._move(Destination(built, name), Destination(top, name))
+        with self._reporting(draft):
+            self._check((await self._service.rmdir(SUPERUSER, top, draft.name)).status, draft)
         await self._finish_directory(old, top, place)
 
     def _may_link(self, old: int) -> bool:
@@ -146,5 +169,19 @@ class ExactRestore(Restore):
         return Destination(where, kept)
 
     async def _move(self, source: Destination, to: Destination) -> None:
-        moved = await self._service.rename(SUPERUSER, source.where, source.name, to.where, to.name, RENAME_NOREPLACE)
-        self._check(moved.status, source)
+        self._check(await self._rename(source, to, RENAME_NOREPLACE, live=source), source)
+
+    async def _rename(self, source: Destination, to: Destination, flags: int, live: Destination) -> nfsstat3:
+        """Rename, even if the file at ``live`` is marked as having lost bytes.  It gets its mark back afterwards."""
+        rename = partial(self._service.rename, SUPERUSER, source.where, source.name, to.where, to.name, flags)
+        if (status := (await rename()).status) is nfsstat3.NFS3_OK:
+            return status
+        found = (await self._service.lookup(SUPERUSER, live.where, live.name)).obj_attributes
+        if not found or not found.loss:
+            return status
+        await self._service.note(SUPERUSER, found.fileid, loss=0)
+        status = (await rename()).status
+        await self._service.note(SUPERUSER, found.fileid, loss=found.loss, author=found.rdev[0] >> 8)
+        if status is not nfsstat3.NFS3_OK:  # A new mark can look like a full disk.
+            raise ObjectError(f"{self._text(live)}: {status.name}; stop whatever writes to it, and run this again")
+        return status

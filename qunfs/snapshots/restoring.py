@@ -8,6 +8,7 @@ Throughout, ``old`` refers to the snapshot and ``live`` to the current file syst
 import stat
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -30,6 +31,7 @@ from qunfs.snapshots.table import MalformedSnapshot
 from qunfs.snapshots.tree_diff import (
     FROM_THE_ROOT,
     Change,
+    ObjectError,
     Pair,
     Path,
     SubtreeCopy,
@@ -39,6 +41,7 @@ from qunfs.snapshots.tree_diff import (
     pairs,
     path_text,
 )
+from qunfs.snapshots.volume_check import check_volumes
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.scrubbing import Scrub
 
@@ -178,12 +181,14 @@ class Restore:
         there = found[-1] if len(found) > len(target) else None
         if there is not None:
             await self._live.read(there)
+            self._is_in_place |= there == along[-1] and self._live.is_volume(there)  # The volume was only renamed.
         elif not is_directory(found[-1]) or (not self._is_in_place and len(found) < len(target)):
             raise LocalError(
                 f"{path_text(target[:-1])} is not a directory; create it, or choose another --to ({FROM_THE_ROOT})"
             )
         await self._find_damaged_files(along[-1], there)
         self._plan(changes(self._old, self._live, target, (along[-1], there), self._links), target, along[-1], there)
+        await check_volumes(self._old, self._live, path, to, (along, found), self._is_merged)
         if approve is None or await approve(self.done.plan):
             for depth in range(len(found), len(target)):
                 found.append(await self._make_parent(found[-1], target[:depth], along[depth]))
@@ -207,6 +212,10 @@ class Restore:
                 if change.what == ["links"]:
                     self._mislinked.add(change.pair)
         plan.mixes = "leave" in plan.names and (len(plan.names) > 1 or (self._overwrite and is_directory(old)))
+
+    def _is_merged(self, _path: Path) -> bool:
+        """Return whether the live directory at a path stays, and receives the snapshot's entries."""
+        return True
 
     def _obstacle(self, old: int, there: ObjectMetadata | None) -> str | None:
         """Return why the snapshot's object ``old`` cannot be restored over ``there``, or None if it can."""
@@ -268,7 +277,7 @@ class Restore:
         """Restore a directory tree.  The traversal is iterative, because a tree can be arbitrarily deep."""
         levels = [level] if (level := await self._enter(old, place)) else []
         while levels:
-            level, below = levels[-1], None
+            level = levels[-1]
             async with trio.open_nursery() as nursery:
                 for _ in range(_AT_ONCE):
                     name, old = next(level.entries, (b"", 0))
@@ -277,9 +286,12 @@ class Restore:
                         break
                     nursery.start_soon(self._restore_file, old, place)
             if not name:
-                await self._finish_directory(*levels.pop()[:3])
-            elif is_directory(old) and (below := await self._enter(old, place)):
-                levels.append(below)
+                levels.pop()
+                with self._reporting(level.place) if levels else nullcontext():
+                    await self._finish_directory(*level[:3])
+            elif is_directory(old):
+                with self._reporting(place):
+                    levels += filter(None, [await self._enter(old, place)])
             self._on_progress(f"{self.done.made + self.done.replaced + self.done.unchanged} names restored")
 
     async def _enter(self, old: int, place: Destination) -> _DirectoryFrame | None:
@@ -324,14 +336,14 @@ class Restore:
         found = await self._service.lookup(SUPERUSER, place.where, draft)
         owners = (SUPERUSER.uid, self._item(old).attributes.uid)
         if not (found.obj_attributes and is_directory(found.object) and found.obj_attributes.uid in owners):
-            raise LocalError(
+            raise ObjectError(
                 f"cannot use {self._text(place._replace(name=draft))} as the staging directory: "
                 "it exists, and no restore created it; move it away"
             )
         await self._live.read(found.object)
         for change in changes(self._old, self._live, (), (old, found.object), self._links):
             if self._is_exact and change.kind == "added" and not any(name.startswith(DRAFT) for name in change.path):
-                raise LocalError(
+                raise ObjectError(
                     f"cannot reuse the staging directory {self._text(place._replace(name=draft))}: "
                     "it has files that are not in the snapshot; move it away"
                 )
@@ -346,9 +358,11 @@ class Restore:
         item, was = self._item(old), self._live.item(obj)
         is_new = obj != place.there
         if is_new or (self._overwrite and obj != self._shared_target):
-            for name in dict(was.xattrs if was else ()).keys() - dict(item.xattrs).keys():
-                self._check((await self._service.removexattr(SUPERUSER, obj, name)).status, place)
-            await self._fill(obj, (await self._service.getattr(SUPERUSER, obj)).obj_attributes, item, place)
+            with self._reporting(place):
+                # Remove changed values too, or old and new ones together could exceed the size limit.
+                for name, _ in set(was.xattrs if was else ()) - set(item.xattrs):
+                    self._check((await self._service.removexattr(SUPERUSER, obj, name)).status, place)
+                await self._fill(obj, (await self._service.getattr(SUPERUSER, obj)).obj_attributes, item, place)
         if is_new:
             if place.there:  # A rename cannot replace a file with a directory.
                 self._check((await self._service.remove(SUPERUSER, place.where, place.name)).status, place)
@@ -364,11 +378,11 @@ class Restore:
 
     async def _restore_file(self, old: int, place: Destination) -> None:
         item = self._item(old)
-        if item.attributes.nlink > 1:
-            async with self._linking:
+        async with self._linking if item.attributes.nlink > 1 else nullcontext():
+            with self._reporting(place):
                 await self._restore_name(old, item, place)
-        else:
-            await self._restore_name(old, item, place)
+                return
+            await self._service.remove(SUPERUSER, place.where, self._draft(old))
 
     async def _restore_name(self, old: int, item: ObjectMetadata, place: Destination) -> None:
         """Restore one name of a non-directory, unless it is unchanged or cannot be restored."""
@@ -403,7 +417,7 @@ class Restore:
     async def _link(self, old: int, item: ObjectMetadata, place: Destination, draft: bytes) -> bool:
         """Create the temporary name ``draft`` as a hard link to an already restored or surviving file.
 
-        Return False if there is no such file, or if it lies in another volume.
+        Return False if there is no such file, or if it lies in another volume, has lost bytes or has too many links.
         """
         if item.attributes.nlink > 1 and old not in self._links and self._is_in_place:
             await self._live.reader.alone(old)
@@ -412,11 +426,7 @@ class Restore:
         if old not in self._links:
             return False
         await self._service.remove(SUPERUSER, place.where, draft)
-        status = (await self._service.link(SUPERUSER, self._links[old], place.where, draft)).status
-        if status is nfsstat3.NFS3ERR_XDEV:
-            return False
-        self._check(status, place)
-        return True
+        return (await self._service.link(SUPERUSER, self._links[old], place.where, draft)).status is _OK
 
     async def _create(self, item: ObjectMetadata, where: int, name: bytes) -> CREATE3res:
         kind = ftype3(item.attributes.type)
@@ -471,6 +481,16 @@ class Restore:
             raise MalformedSnapshot
         return item
 
+    @contextmanager
+    def _reporting(self, place: Destination) -> Iterator[None]:
+        """Report an error that concerns only this name, instead of letting it end the restore."""
+        depth = len(self._path)
+        try:
+            yield
+        except ObjectError as error:
+            del self._path[depth:]
+            self._skip(place, str(error).removeprefix(f"{self._text(place)}: "))
+
     def _skip(self, place: Destination, why: str) -> None:
         self.done.left += 1
         self._note(place, why)
@@ -487,7 +507,7 @@ class Restore:
         if status is nfsstat3.NFS3ERR_NOSPC:
             raise LocalError(f"{self._text(place)}: the replicas are out of space; free some, and run this again")
         if status is not _OK:
-            raise LocalError(f"{self._text(place)}: {status.name}; stop whatever changes it, and run this again")
+            raise ObjectError(f"{self._text(place)}: {status.name}; stop whatever changes it, and run this again")
 
     def _text(self, place: Destination) -> str:
         return path_text([name for name in (*self._path, place.name) if name])

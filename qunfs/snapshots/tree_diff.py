@@ -34,6 +34,10 @@ WHERE e.dir = ? AND e.name > ? AND (NOT o.directory OR (t.dir = e.dir AND t.name
 _ITEM: Final = "SELECT attributes, target FROM copied JOIN object USING (id) WHERE id = ? AND state = 1"
 
 
+class ObjectError(LocalError):
+    """An error that concerns one live object, so that work on the others can continue."""
+
+
 def parse_path(text: str) -> Path:
     """Split a path into names.  Raise LocalError if it is empty, or contains ``..`` or an overlong name."""
     names = [name for name in os.fsencode(text).split(b"/") if name not in (b"", b".")]
@@ -69,7 +73,7 @@ async def list_directory(service: MetadataService, where: int) -> dict[bytes, in
         found |= {entry.name: entry.fileid for entry in page.entries if entry.name not in (b".", b"..")}
         cookie = page.entries[-1].cookie
     if page.status is not nfsstat3.NFS3_OK:
-        raise LocalError(f"a directory cannot be read ({page.status.name}); try again, or see: qunfs fsck")
+        raise ObjectError(f"a directory cannot be read ({page.status.name}); try again, or see: qunfs fsck")
     return found
 
 

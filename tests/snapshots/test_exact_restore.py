@@ -1,15 +1,17 @@
 """``snapshot restore --exact`` makes a path what it was, and keeps what it replaces."""
 
 import itertools
+import os
+import time
 
 import pytest
 
 from qunfs.driver.client import QuClient
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import RENAME_EXCHANGE, sattr3
+from qunfs.nfs.types import RENAME_EXCHANGE, SETATTR3res, createmode3, nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.scan.walk import SUPERUSER
-from tests.snapshots.trees import add_link, below, ransom, without_kept
+from tests.snapshots.trees import add_link, below, ransom, restore, without_kept
 from tests.support.snapshot_cluster import SnapshotCluster, destroy, remove_all
 from tests.support.upkeep_cluster import User
 
@@ -108,11 +110,76 @@ def test_refusals_change_nothing(small: SnapshotCluster) -> None:
     small.take(code=4)
     small.do(User.write, b"f", b"good")
     before, words = small.live(), ("snapshot restore", "latest", "--exact")
-    assert "/f: the snapshot lacks its contents" in small.text(*words, "/", code=1)
+    assert list(small.json(*words, "/f", code=4)["reasons"]) == ["/f"]
     assert "needs a new path" in small.text(*words, "/f", "--to", "/", code=1)
     assert "has no /g" in small.text(*words, "/g", code=1)
     assert "only one" in small.text(*words, "/", "--overwrite", code=2)
     assert small.live() == before
+
+
+def test_files_whose_contents_the_snapshot_lacks_stay_and_the_rest_is_restored(small: SnapshotCluster) -> None:
+    async def store_unusable(user: User) -> None:
+        await user.service.create(SUPERUSER, ROOT, b"local", createmode3.GUARDED, sattr3(size=1, store=b"x" * 16))
+        for name, depth in ((b"leaf", 0), (b"node", 6), (b"stack", 0x81)):
+            obj, root = await user.create(name), bytes([depth]) + os.urandom(32)
+            await user.service.commit(SUPERUSER, obj, sattr3(size=(1 << 63) - 1), None, root, time.time_ns())
+
+    small.do(store_unusable)
+    small.do(User.write, b"z", b"good")
+    small.take(code=4)
+    local = small.do(User.attributes, b"local").fileid
+    for name in (b"node", b"z"):
+        small.do(User.write, name, b"newer")
+    for words in ("/ --exact --dry-run", "/ --exact"):
+        assert {"/local", "/node"} <= set(restore(small, words, code=4)["reasons"])
+    assert [small.do(User.read, name) for name in (b"node", b"z")] == [b"newer", b"good"]
+    assert small.do(User.attributes, b"local").fileid == local
+
+
+@pytest.mark.parametrize("path", ["/", "/f", "/d"])
+def test_a_file_that_has_lost_bytes_moves_aside_with_its_mark(small: SnapshotCluster, path: str) -> None:
+    async def mark(user: User) -> int:
+        await user.service.note(SUPERUSER, obj := await user.create(b"f"), loss=nfsstat3.NFS3ERR_NOSPC, author=7)
+        await user.service.setattr(SUPERUSER, (await user.attributes(b"d")).fileid, sattr3(mode=0))
+        if path == "/f":
+            await user.service.setattr(SUPERUSER, obj, sattr3(mode=0))
+        return obj
+
+    small.do(lambda user: user.service.mkdir(SUPERUSER, ROOT, b"d", sattr3(mode=0o755)))
+    small.do(add_link, b"f", b"link")
+    before, _, obj = small.live(), small.take(), small.do(mark)
+    assert exact(small, path)["kept"]
+    assert below(without_kept(small.live()), path.rstrip("/")) == below(before, path.rstrip("/"))
+    assert small.do(lambda user: user.service.getattr(SUPERUSER, obj)).obj_attributes.rdev[0] == 7 << 8 | 28
+
+
+def test_extended_attributes_that_traded_sizes_are_restored(small: SnapshotCluster) -> None:
+    async def fill(user: User, short: bytes, long: bytes) -> None:
+        await user.service.setxattr(SUPERUSER, ROOT, short, b"")
+        await user.service.setxattr(SUPERUSER, ROOT, long, bytes(60_000))
+
+    small.do(fill, b"user.b", b"user.a")
+    before, _ = small.live(), small.take()
+    small.do(fill, b"user.a", b"user.b")
+    exact(small, "/")
+    assert small.live() == before
+    for name in (b"user.a", b"user.b"):
+        small.do(lambda user, name=name: user.service.removexattr(SUPERUSER, ROOT, name))
+
+
+@pytest.mark.parametrize("how", ["--exact", "--overwrite"])
+def test_refused_objects_are_reported_and_the_rest_is_restored(small: SnapshotCluster, monkeypatch, how: str) -> None:
+    async def refusing(self, cred, obj, new, *more, setattr=MetadataService.setattr):
+        return SETATTR3res(nfsstat3.NFS3ERR_INVAL) if new.uid == 5 else await setattr(self, cred, obj, new, *more)
+
+    before, _ = small.planted(), small.take()
+    small.do(remove_all)
+    small.do(User.write, b"newer", b"")
+    monkeypatch.setattr(MetadataService, "setattr", refusing)
+    assert set(restore(small, f"/ {how}", code=4)["reasons"]) == {"/d", "/d/soft"}
+    after = without_kept(small.live())
+    assert set(after) - {"/newer"} == set(before) - {"/d/soft"}
+    assert after["/d/large"] == before["/d/large"]
 
 
 def test_a_failed_swap_leaves_only_a_draft_which_nobody_may_add_to(small: SnapshotCluster, monkeypatch) -> None:

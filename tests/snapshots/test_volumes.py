@@ -8,7 +8,7 @@ import trio
 from qunfs.daemons.snapshot_access import open_snapshot
 from qunfs.driver.client import open_client
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import nfsstat3, sattr3
+from qunfs.nfs.types import RENAME_EXCHANGE, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError, OperationRefused
@@ -20,6 +20,8 @@ from tests.support.snapshot_cluster import SnapshotCluster, remove_all, running
 from tests.support.upkeep_cluster import User, said_here
 
 pytestmark = pytest.mark.full
+
+EVERY_FORM = ("/", "/ --exact", "/t --overwrite", "/t/v --exact", "/t/v/d --exact", "/t/v/d/b", "/t/v/a --dry-run")
 
 
 async def make_volume(user: User, path: str) -> int:
@@ -48,6 +50,18 @@ def plant_volume(site: SnapshotCluster) -> int:
 async def volume_of(user: User, path: str) -> int:
     obj = (await follow(user.survey.core, parse_path(path)))[path.count("/")]
     return (await user.service.getattr(SUPERUSER, obj)).obj_attributes.extension.volume
+
+
+async def rename(user: User, path: str, name: bytes, to: bytes, flags: int) -> None:
+    where = (await follow(user.survey.core, parse_path(path)))[-1]
+    assert (await user.service.rename(SUPERUSER, where, name, where, to, flags)).status is nfsstat3.NFS3_OK
+
+
+def check_refused(site: SnapshotCluster, *forms: str) -> None:
+    before = site.live()
+    for words in forms:
+        assert "--to PATH" in site.text("snapshot restore", "latest", *words.split(), code=1)
+    assert site.live() == before
 
 
 async def check_confined(site: SnapshotCluster) -> None:
@@ -89,7 +103,46 @@ def test_a_removed_volume_becomes_a_new_one(small: SnapshotCluster) -> None:
         assert small.do(volume_of, "/t/v/d/b") == small.do(make_volume, "/t/v") != top
     small.do(remove_all)
     small.do(make_volume, "/t/v/other")
-    assert "no longer a volume" in restore(small, "/t/v", code=4)["reasons"]["/t/v"]
+    check_refused(small, "/t/v", "/t/v/a")
+    assert list(restore(small, "/t/v --to /t/v", code=4)["reasons"]) == ["/t/v"]
+
+
+def test_swapped_volumes_get_only_their_own_files(small: SnapshotCluster) -> None:
+    small.do(make_volume, "/t/w")
+    top, before = plant_volume(small), small.live()
+    small.do(remove_all, top)
+    small.do(rename, "/t", b"v", b"w", RENAME_EXCHANGE)
+    check_refused(small, *EVERY_FORM, "/ --to /", "/t/v/a --to /t/v/b", "/t/v --to /t/v/old --exact")
+    restore(small, "/t/v --to /t/w --exact")
+    small.do(rename, "/t", b"v", b"w", RENAME_EXCHANGE)
+    assert below(small.live(), "/t/v") == below(before, "/t/v")
+    assert below(small.live(), "/t/w") == below(before, "/t/w")
+
+
+def test_a_volume_below_a_renamed_directory_is_not_created_twice(small: SnapshotCluster) -> None:
+    top = plant_volume(small)
+    small.do(rename, "/", b"t", b"u", 0)
+    check_refused(small, *EVERY_FORM)
+    assert restore(small, "/ --to / --exact", code=4)["volumes"] == ["/t/v"]
+    assert small.do(volume_of, "/t/v/a") not in (0, top)
+
+
+def test_a_new_volume_gets_old_files_only_on_request(small: SnapshotCluster) -> None:
+    plant_volume(small)
+    small.do(remove_all)
+    newer = small.do(make_volume, "/t/v")
+    check_refused(small, *EVERY_FORM)
+    restore(small, "/t/v --to /t/v --exact")
+    assert small.do(volume_of, "/t/v/d/b") == newer
+    restore(small, "/t --overwrite")
+
+
+def test_a_directory_that_has_become_a_volume_gets_no_old_files(small: SnapshotCluster) -> None:
+    small.planted()
+    small.take()
+    small.do(remove_all, small.do(User.attributes, b"d").fileid)
+    small.do(make_volume, "/d")
+    check_refused(small, "/", "/d --exact", "/d/large", "/d/large --exact")
 
 
 def test_copies_join_the_volume_of_their_destination_and_links_end_at_its_border(small: SnapshotCluster) -> None:
@@ -97,6 +150,8 @@ def test_copies_join_the_volume_of_their_destination_and_links_end_at_its_border
     small.do(add_link, b"f", b"f")
     plant_volume(small)
     other = small.do(make_volume, "/w/d")
+    check_refused(small, "/ --to /w --overwrite")
+    restore(small, "/d --to /w/d --overwrite")
     assert restore(small, "/ --to /w --overwrite")["unlinked"] == ["/w/f"]
     restore(small, "/t/v --to /w/d/v --exact")
     assert [small.do(volume_of, path) for path in ("/w/t/v/a", "/w/d/large", "/w/d/v/a")] == [0, other, other]
