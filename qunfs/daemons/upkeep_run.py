@@ -9,6 +9,7 @@ import sqlite3
 import sys
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final, TypeVar
 
 import trio
@@ -36,7 +37,7 @@ from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.task_dump import dump_on_signal
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.client.lease_exemptions import View
-from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.scan.histories import PATIENCE_S
 from qunfs.snapshots import schedule
@@ -66,6 +67,9 @@ def look(cluster: Cluster, client: str, job: str) -> JobRecord:
     """
     every_s = period_of(cluster, job)
     if math.isinf(every_s):
+        if cluster.replicates_contents and job != schedule.JOB:  # This replaces a record that names a file.
+            with suppress(QunfsError):
+                _with_registers(cluster, client, lambda registers: job_records.read(registers, job))
         return JobRecord(int(time.time()))
     superuser_of(cluster, client, changes=True)
     if job == schedule.JOB:

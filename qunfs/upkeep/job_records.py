@@ -17,17 +17,31 @@ import trio
 from qunfs.cluster.model import is_keeper
 from qunfs.driver.registers import Registers
 from qunfs.upkeep import notices
-from qunfs.upkeep.schedule import JobRecord, minute_or
+from qunfs.upkeep.schedule import JobRecord, minute_or, period_s
 
 _SHAPE: Final = {"since": int, "has_run": bool, "took_s": int, "failures": int, "trouble": str, "runner": str}
 _RACE_S: Final = 2.0
 """Time to wait after recording this process as a job's runner, within which a competitor will have done so too."""
+_CAUSES: Final = (
+    "too few block servers answer",
+    "too few replicas",
+    "files cannot be read in full",
+    "snapshots cannot be read in full",
+    "blocks have too few copies",
+    "replicas use another version of cluster.toml",
+)
+
+
+def _publishable(trouble: str) -> str:
+    """Reduce the reason for a failure to fixed phrases.  Every client can read a record, and a job may name files."""
+    return trouble and ("; ".join(cause for cause in _CAUSES if cause in trouble) or "the log of upkeep says why")
 
 
 async def read(registers: Registers, job: str) -> JobRecord | None:
     """Return a job's record, or None if none was ever written.
 
-    Waits while too few servers reply, and may raise QunfsError.
+    An admin client replaces a record in which an earlier release has left free text.  Waits while too few servers
+    reply, and may raise QunfsError.
     """
     notice = await notices.read(registers, f"upkeep/{job}", _SHAPE)
     if notice is None:
@@ -37,12 +51,19 @@ async def read(registers: Registers, job: str) -> JobRecord | None:
         # client could defer it for ever.
         return JobRecord(int(time.time()), runner="?")
     record = JobRecord(at=notice["at"], **{name: notice[name] for name in _SHAPE})
-    return record._replace(since=min(record.since, record.at + 1))
+    record = record._replace(since=min(record.since, record.at + 1), trouble=_publishable(record.trouble))
+    if record.trouble != notice["trouble"] and is_keeper(registers.principal):
+        await write(registers, job, registers.principal.name, record)
+    return record
 
 
 async def current(registers: Registers, job: str, client: str) -> JobRecord:
-    """Return a job's scheduling record.  If there is none, create one that counts the job's interval from now."""
-    record = await read(registers, job) or JobRecord(int(time.time()))
+    """Return a job's scheduling record.  If there is none, create one that counts the job's interval from now.
+
+    A resize copies no records, so the first scrub at the new servers is due at once.
+    """
+    ago_s = period_s(registers.cluster, job) if job == "scrub" and registers.cluster.server_set > 1 else 0
+    record = await read(registers, job) or JobRecord(int(max(0, time.time() - ago_s)))
     if not record.at and is_keeper(registers.cluster.client(client)):
         await write(registers, job, client, record)
     return record
@@ -50,6 +71,7 @@ async def current(registers: Registers, job: str, client: str) -> JobRecord:
 
 async def write(registers: Registers, job: str, client: str, record: JobRecord) -> None:
     """Publish a job's record.  May raise QunfsError."""
+    record = record._replace(trouble=_publishable(record.trouble))
     await notices.post(registers, f"upkeep/{job}", client, notices.shaped(record._asdict(), _SHAPE))
 
 

@@ -21,7 +21,7 @@ from qunfs.driver.registers import open_registers
 from qunfs.host import directory_tracking, processes
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
-from qunfs.upkeep import job_records
+from qunfs.upkeep import job_records, notices
 from qunfs.upkeep.garbage_collection import collect
 from qunfs.upkeep.schedule import JobRecord
 from tests.support.clusters import ASYNC, up
@@ -78,7 +78,8 @@ def test_a_lost_file_shows_in_the_check_and_the_metrics_until_it_is_removed(smal
     house.do(User.write, b"precious", DATA)
     house.do(User.empty_server, 0)
     (line,) = eventually(lambda: [one for one in problems(small) if one.startswith("scrub failed")])
-    assert "/precious" in line
+    assert "precious" not in line
+    assert "/precious" in (small.directory / "log/upkeep.log").read_text()
     assert line.endswith(f"qunfs contents scrub {small.directory}")
     page = address_in(small.directory / "log/upkeep.log")
     eventually(lambda: 'task="scrub"} 1.0' in get(page)[1].partition("qunfs_upkeep_late")[0])
@@ -150,6 +151,24 @@ def test_a_failure_is_told_to_all_and_a_run_by_hand_ends_it(
     house.text("contents gc")
     assert "last gc, " in house.text("status")
     assert house.json("status", "--check", "--timeout", 60)["problems"] == []
+
+
+@pytest.mark.full
+def test_a_record_holds_no_free_text_even_if_an_earlier_release_wrote_it(house: UpkeepCluster) -> None:
+    failed = JobRecord(int(time.time()), failures=1, trouble="1 files cannot be read in full, such as /secret")
+
+    async def run() -> None:
+        async with open_registers(house.cluster) as registers:
+            await job_records.write(registers, "scrub", "client-1", failed)
+            assert b"secret" not in await registers.read("upkeep/scrub")
+            await notices.post(registers, "upkeep/scrub", "client-1", failed._asdict() | {"at": failed.since})
+            assert b"secret" in await registers.read("upkeep/scrub")
+            record = await job_records.read(registers, "scrub")
+            assert (record.failures, record.trouble) == (1, "files cannot be read in full")
+            assert b"secret" not in await registers.read("upkeep/scrub")
+            await job_records.note_end(registers, "scrub", "client-1", time.time())
+
+    trio.run(run)
 
 
 async def no_sense(*_: object) -> list[None]:
