@@ -115,7 +115,7 @@ async def _last_scrub(registers: Registers) -> notices.Notice:
     return await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0}) or {}
 
 
-async def _post_losses(cluster: Cluster, client: str, losses: Mapping[str, int]) -> None:
+async def post_losses(cluster: Cluster, client: str, losses: Mapping[str, int]) -> None:
     """Raise counts in the published result of the last scrub, so that status shows them until the next one."""
     if any(map(losses.get, _LOSSES)):
         with trio.move_on_after(_POST_S), suppress(QunfsError):
@@ -134,7 +134,7 @@ async def carry_losses(old: Cluster, new: Cluster, client: str) -> None:
     with trio.move_on_after(_POST_S), suppress(QunfsError):
         async with open_registers(sealed, client=old.resize.seal.name) as registers:
             last = await _last_scrub(registers)
-        await _post_losses(new, client, {name: last.get(name, 0) for name in ("blocks", *_LOSSES)})
+        await post_losses(new, client, {name: last.get(name, 0) for name in ("blocks", *_LOSSES)})
 
 
 async def post_collected(cluster: Cluster, client: str, done: garbage_collection.GcResult) -> None:
@@ -150,7 +150,7 @@ async def check_copies(core: QuClient, client: str, repair: bool, show: Callable
         async with surveying(core, client, show) as survey:
             done = await scrubbing.Scrub(survey, quick=True, dry_run=not repair).run()
         scrubbing.add_to_report(report, done)
-        await _post_losses(core.cluster, client, {"blocks": done.blocks, "lost_files": len(done.lost)})
+        await post_losses(core.cluster, client, {"blocks": done.blocks, "lost_files": len(done.lost)})
     except* LocalError as errors:
         report.faults.append(Fault(Kind.COPIES, 0, text=f"they cannot be counted: {main_error(errors)}", path="blocks"))
 

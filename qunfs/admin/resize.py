@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 import trio
 
-from qunfs.admin.contents import bar, carry_losses
+from qunfs.admin.contents import bar, carry_losses, post_losses
 from qunfs.admin.membership_changes import reload_replicas
 from qunfs.admin.servers import running_here, start
 from qunfs.admin.session import OBJECTS_KEPT
@@ -46,6 +46,7 @@ from qunfs.resize.objects import ObjectMover
 from qunfs.snapshots.scrubbing import scrub_snapshots
 from qunfs.upkeep.inventory import BlockInventory
 from qunfs.upkeep.reference_scan import ReferenceScan
+from qunfs.upkeep.schedule import keeper_here
 from qunfs.upkeep.scrubbing import ScrubResult
 from qunfs.upkeep.server_group import CONNECT_S, BlockServerGroup, left_out_lines
 
@@ -154,6 +155,8 @@ class ResizeRun:
         self._reach(_OPENED)
         time.sleep(_FOLLOWING_S)
         self.is_unchecked = self._old.replicates_contents
+        if self.is_unchecked and (admin := keeper_here(self._new, self.client)):
+            trio.run(carry_losses, self._old, self._new, admin)
         if self.is_unchecked and not self.skip_check:
             self._require(steps := trio.run(self._check_snapshots), True)
             self.is_unchecked = bool(steps)
@@ -357,8 +360,8 @@ async def check_snapshots(
     source = _OldBlockServers(BlockClient(as_key(old, "seal")))
     try:
         name = superuser_of(new, client, changes=True).name
-        await carry_losses(old, new, name)
         done = await _scrub(new, name, source, show)
+        await post_losses(new, name, {"damaged_snapshots": len(done.damaged_snapshots)})
     except* LocalError as errors:
         steps = [f"check the snapshots at the new servers: {main_error(errors)}"]
     else:

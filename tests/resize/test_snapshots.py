@@ -10,6 +10,7 @@ from qunfs.admin.resize import ResizeRun
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks.names import name_of
 from qunfs.cluster import config_updates
+from qunfs.daemons import upkeep_run
 from qunfs.host import processes
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import ROOT_ROW
@@ -68,11 +69,13 @@ def test_false_snapshots_do_not_stop_a_resize():
         _, *damaged = site.do(forge)
         named = {line.split()[1] for line in resize(0).splitlines() if "cannot be read in full" in line}
         assert named == {name.hex()[:12] for name in damaged}
+        assert site.json("status")["contents"]["scrub"]["damaged_snapshots"] == len(damaged)
         site.wreck()
         assert site.then(taken) == before
 
 
-def test_lost_files_that_fsck_has_found_are_still_known_afterwards():
+@pytest.mark.parametrize("options", [(), ("--skip-check",)])
+def test_lost_files_that_fsck_has_found_are_still_known_afterwards(options):
     def problems():
         return [one["code"] for one in site.json("status")["problem_details"]]
 
@@ -81,8 +84,9 @@ def test_lost_files_that_fsck_has_found_are_still_known_afterwards():
         site.do(User.empty_server, 0)
         site.json("fsck", code=4)
         assert "FILES_UNREADABLE" in problems()
-        resize(0)
+        resize(0, *options)
         assert "FILES_UNREADABLE" in problems()
+        assert upkeep_run.look(site.cluster, "client-1", "scrub").failures == 1, "a scrub is due at once"
 
 
 def test_a_check_that_runs_into_a_quota_keeps_the_old_servers_for_another_client(monkeypatch):

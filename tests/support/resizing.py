@@ -9,9 +9,9 @@ from qunfs.host import processes
 def resized_by_command(site):
     """Provide a function that runs the command, and stop whatever servers the cluster has in the end."""
 
-    def resize(code):
+    def resize(code, *options):
         try:
-            return site.text("resize", "-t", 1, code=code)
+            return site.text("resize", "-t", 1, *options, code=code)
         finally:
             site.reread()
 
