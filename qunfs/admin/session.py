@@ -9,6 +9,7 @@ import trio
 
 from qunfs.base.formatting import ways_out
 from qunfs.cluster import Cluster, fork_check
+from qunfs.cluster.credentials import credentials_of
 from qunfs.driver.client import QuClient, open_client
 from qunfs.health import proofs
 from qunfs.nfs.service import MetadataService
@@ -18,7 +19,6 @@ from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
 from qunfs.scan.object_lists import PATIENCE_S
-from qunfs.scan.walk import SUPERUSER
 
 OBJECTS_KEPT: Final = 16_384
 """Number of objects in the client's cache, at about 3 KiB each.  It only has to hold what a scan has in flight."""
@@ -34,7 +34,7 @@ def run_as(
     work: Callable[[QuClient, MetadataService], Awaitable[T]],
     view: View = View.REPLICAS,
 ) -> T | None:
-    """Run work as root through a new client, and return its result, or None after SIGINT or SIGTERM.
+    """Run work through a new client, and return its result, or None after SIGINT or SIGTERM.
 
     Raises QunfsError, possibly in a group, if the work fails or there is no quorum for ``wait`` seconds.
     """
@@ -47,7 +47,7 @@ def run_as(
         async with opened as core, trio.open_nursery() as nursery:
             nursery.start_soon(cancel_on_signal, nursery.cancel_scope, signal.SIGINT, signal.SIGTERM)
             service = MetadataService(core, loaded.n, secrets.randbits)
-            await read_root(core, service, SUPERUSER, wait, on_progress)
+            await read_root(core, service, credentials_of(core.principal), wait, on_progress)
             nursery.start_soon(_fail_when, lambda: core.waiting(timeout_s) is not None, core, timeout_s)
             try:
                 result = await work(core, service)

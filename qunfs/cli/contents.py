@@ -183,7 +183,8 @@ def push(
     """Move the files of a contents folder to the servers.
 
     First unmount everything that uses the folder.  A local file is deleted only after the servers have stored it, so an
-    interrupted push can be run again.  Modification times are preserved.
+    interrupted push can be run again.  Modification times are preserved.  A confined client pushes the files
+    of its volume.
 
     \b
     Example:
@@ -198,7 +199,7 @@ def push(
     from qunfs.cli.contents_operations import run
     from qunfs.upkeep import pushing
 
-    cluster, name = _load_replicated(directory, client, changes=not dry_run)
+    cluster, name = _load_replicated(directory, client, changes=not dry_run, may_be_confined=True)
     folder = contents or cluster.contents_directory(name)
 
     async def work(survey: "ReferenceScan", service: "MetadataService") -> pushing.PushResult:
@@ -216,7 +217,9 @@ def push(
         raise typer.Exit(EXIT_LEFT)
 
 
-def _load_replicated(directory: Path, client: str | None, changes: bool) -> tuple["Cluster", str]:
+def _load_replicated(
+    directory: Path, client: str | None, changes: bool, may_be_confined: bool = False
+) -> tuple["Cluster", str]:
     """Return the cluster and the name of a client with root rights.  Raise LocalError unless data is replicated."""
     from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
@@ -224,6 +227,8 @@ def _load_replicated(directory: Path, client: str | None, changes: bool) -> tupl
     cluster = load(directory)
     if not cluster.replicates_contents:
         raise LocalError(f"this cluster's contents are local; see: qunfs contents enable {shlex.quote(str(directory))}")
+    if may_be_confined and (own := cluster.client(client)).volume and (own.rights == "rw" or not changes):
+        return cluster, own.name
     return cluster, superuser_of(cluster, client, changes).name
 
 

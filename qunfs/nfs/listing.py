@@ -1,6 +1,6 @@
 """READDIR and READDIRPLUS.  Each page takes one query, and READDIRPLUS adds one batch of queries for attributes."""
 
-from collections.abc import Iterable
+from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
 from typing import Any, Final
 
@@ -67,6 +67,15 @@ class ListingProcedures(Procedures):
             entryplus3(obj, name, at, attributes.get(obj), obj, ftype3(kind)) for name, obj, kind, at in page
         )
         return READDIRPLUS3res(reply.status, reply.attributes(dir), COOKIE_VERIFIER, entries, eof)
+
+    async def entries(self, cred: Credentials, dir: nfs_fh3) -> AsyncIterator[entryplus3]:
+        """Yield a directory's entries other than ``.`` and ``..``, until the end or an error."""
+        cookie = 0
+        while page := (await self.readdirplus(cred, dir, cookie, COOKIE_VERIFIER, _COUNT_MAX, _COUNT_MAX)).entries:
+            cookie = page[-1].cookie
+            for entry in page:
+                if entry.name not in _DOTS:
+                    yield entry
 
     async def _page(
         self, cred: Credentials, dir: nfs_fh3, cookie: int, cookieverf: bytes, count: int, most: int, overhead: int
