@@ -11,7 +11,7 @@ from qunfs.cluster import Client, Cluster
 from qunfs.health.collect import collect
 from qunfs.health.problems import date
 from qunfs.health.replicas import Suspect, cause_of, hearsay
-from qunfs.health.view import ClusterView
+from qunfs.health.view import ClusterView, advice_for
 from qunfs.upkeep.notices import Notice
 
 
@@ -97,10 +97,11 @@ class ContentsStatus:
             if (use := self.use(client)) or quota:
                 tell(f"{client.name} stores about {size(use)}{quota}")
         if self.scrub or self._view.records.is_complete:
-            tell(_scrub_line(self.scrub) if self.scrub else f"no scrub is known; run: qunfs contents scrub {where}")
+            unknown = advice_for(self._view.client, f"no scrub is known; run: qunfs contents scrub {where}")
+            tell(_scrub_line(self.scrub) if self.scrub else unknown)
         if (gc := self.upkeep.get("gc")) and gc.has_run:
             tell(f"last gc, {date(gc.since)}")
-        tell(self._snapshots_line(where))
+        tell(advice_for(self._view.client, self._snapshots_line(where)))
 
     def _snapshots_line(self, where: str) -> str:
         reported = self.snapshots()

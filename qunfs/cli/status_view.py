@@ -42,7 +42,7 @@ from qunfs.health.replicas import (
     what_is_missing,
 )
 from qunfs.health.stop_safety import faults_left
-from qunfs.health.view import ClusterView, ResizeStage
+from qunfs.health.view import ClusterView, ResizeStage, advice_for
 from qunfs.host import mounts
 from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.quorum import mask_of
@@ -54,13 +54,15 @@ _UNWRAPPED: Final = "^MOUNT_KILLED|^RESIZE_|start what does not run"
 def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: bool) -> int:
     """Run the health check of ``status --check``, print its result, and return the exit code."""
     found: list[Problem] = []
+    asker = None
     try:
-        view = collect(load(directory), client, seconds, probe=True)
+        asker = (cluster := load(directory)).client(client)
+        view = collect(cluster, client, seconds, probe=True)
         found, (health, summary, lines) = problems(view), verdict(view)
     except Exception as error:  # Even a bug must not exit with 1, which means "degraded, but working".
         if not is_expected(error):
             traceback.print_exception(error)
-        health, summary, lines = Health.UNKNOWN, in_words(error), ()
+        health, summary, lines = Health.UNKNOWN, advice_for(asker, in_words(error)), ()
     result = {"health": health.name.lower(), "summary": summary, "problems": lines}
     report = json.dumps(result | {"problem_details": [one.as_object() for one in found]}, indent=2)
     try:
@@ -84,7 +86,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
         if not any(shown["proof"] and shown["server"] == one["server"] for shown in suspected):
             suspected.append(one)
     suspected.sort(key=lambda one: (one["server"], not one["proof"]))
-    lost_bytes, releases = scan_reports.remembered(cluster), RunningReleases(status)
+    lost_bytes = [] if view.client and view.client.volume else scan_reports.remembered(cluster)
     if lost_bytes and waiting is None and view.has_client_keys:
         lost_bytes = scan_reports.still_noted(cluster, client, lost_bytes)
     if as_json:
@@ -105,7 +107,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
             "litter": litter_objects(cluster, litter),
             "lost_bytes": scan_reports.as_objects(lost_bytes),
             "file_version": newest(status),
-            "upgrade": releases.as_object(),
+            "upgrade": RunningReleases(status).as_object(),
             "resize": _resize_object(view),
             "older": [{"who": one.who, "version": one.version} for one in behind],
         }
@@ -124,7 +126,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool) -> None:
     for text in scan_reports.lines(lost_bytes, scan_reports.FILES_SHOWN):
         tell_whole(text)
     for text in (*accusations(suspected), *littering_lines(cluster, litter)):
-        print(text)
+        print(advice_for(view.client, text))
 
 
 def _print_problems(view: ClusterView, found: Sequence[Problem]) -> None:

@@ -47,7 +47,8 @@ def collect(cluster: Cluster, client: str | None = None, seconds: float = 0.0, p
     new = None if cluster.resize is None else new_servers(cluster, client, seconds)
     switched = new if new is not None and new.is_believed(new.replicas) else None
     view = ClusterView(switched or ClusterStatus(cluster, ()), time.time(), probe=ProbeResult() if probe else None)
-    _fill(view, view.cluster.client_tls(client), seconds, cluster.client(client).name)
+    view.client = cluster.client(client)
+    _fill(view, view.cluster.client_tls(client), seconds, view.client.name)
     if new is not None:
         is_sealed = view.status.is_believed(one for one in view.status.silent() if view.status.cause(one) == SEALED)
         stage = ResizeStage.SWITCHED if switched else ResizeStage.SEALED if is_sealed else ResizeStage.COPYING

@@ -14,7 +14,7 @@ from qunfs.blocks.placing import copies, share_of
 from qunfs.health import replicas
 from qunfs.health.codes import CRITICAL, UNKNOWN, WARNING, Code, Problem
 from qunfs.health.replicas import REMEDIES, ClusterStatus
-from qunfs.health.view import ClusterView, ResizeStage, level_of
+from qunfs.health.view import ClusterView, ResizeStage, advice_for, level_of
 from qunfs.host.mounts import EXPIRED, REFUSED
 from qunfs.protocol.model.evidence import Ground
 from qunfs.protocol.model.quorum import mask_of, servers_of
@@ -58,7 +58,8 @@ def problems(view: ClusterView) -> list[Problem]:
 
     def with_remedy(one: Problem) -> Problem:
         values = {"DIR": where, "I": str(one.server)}
-        remedy = re.sub(r"(?<= )(DIR|I)\b", lambda match: values[match[0]], one.remedy or one.code.remedy)
+        remedy = advice_for(view.client, one.remedy or one.code.remedy)
+        remedy = re.sub(r"(?<= )(DIR|I)\b", lambda match: values[match[0]], remedy)
         # The remedy for a killed mount contains a user's path, so do not substitute in it.
         return one if one.code is Code.MOUNT_KILLED else replace(one, remedy=remedy)
 

@@ -1,18 +1,24 @@
 """Everything that is known about a cluster at one moment, as plain values."""
 
+import re
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from qunfs.base.formatting import counted
 from qunfs.blocks.messages import CatalogRow, Usage
 from qunfs.blocks.names import SEALED_BYTES_MAX
-from qunfs.cluster import Cluster
+from qunfs.cluster import Client, Cluster
 from qunfs.health.replicas import ClusterStatus, Suspect
 from qunfs.host.mounts import MountRecord
 from qunfs.snapshots.catalog import CatalogEntry, believed
 from qunfs.upkeep.notices import Notice
 from qunfs.upkeep.schedule import JobRecord
+
+_ADMIN_ADVICE: Final = re.compile(
+    r"(^|; |, or )(?:(?!; |, or ).)*(?<!\S)qunfs (?!u?mount|status|accept|client list|contents push)[a-z].*"
+)
+"""Pattern of the clause that first suggests a command that a confined client cannot run, and all after it."""
 
 
 @dataclass
@@ -95,6 +101,8 @@ class ClusterView:
     """The proofs against servers that this machine remembers."""
     accusations: list[Suspect] = field(default_factory=list)
     """The proofs that clients claim to have."""
+    client: Client | None = None
+    """The client that has asked."""
 
     @property
     def cluster(self) -> Cluster:
@@ -105,6 +113,11 @@ class ClusterView:
         """Return the snapshots, oldest first, or None if too few block servers have answered."""
         catalogs = {server: one.catalog for server, one in self.blocks.items() if one.catalog is not None}
         return believed(self.cluster.b, catalogs) if len(catalogs) >= self.cluster.n - self.cluster.t else None
+
+
+def advice_for(client: Client | None, text: str) -> str:
+    """Return a text as it is shown to a client: a confined one is not told to run an admin's commands."""
+    return _ADMIN_ADVICE.sub(r"\1ask an admin", text) if client and client.volume else text
 
 
 def level_of(cluster: Cluster) -> str:
