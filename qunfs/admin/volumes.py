@@ -1,25 +1,30 @@
-"""Create the volumes to which clients are confined."""
+"""Create the volumes to which clients are confined, and find their paths."""
 
 import os
+import secrets
 import shlex
 from collections.abc import Callable
 from typing import Final
 
+import trio
+
 from qunfs.admin.session import run_as
 from qunfs.cluster import Client, Cluster
 from qunfs.cluster.credentials import credentials_of
-from qunfs.driver.client import QuClient
+from qunfs.driver.client import QuClient, no_quorum, open_client
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3
+from qunfs.objects import REGISTRY
 from qunfs.objects.codes import NAME_MAX
 from qunfs.protocol.client.lease_exemptions import View
-from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.protocol_numbers import SHARING
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.schedule import keeper_here
 
 _WAIT_S: Final = 15.0
+_PATHS_WAIT_S: Final = 3.0
 _REASONS: Final = {
     nfsstat3.NFS3ERR_NOTEMPTY: "is not empty; give a new directory, and move the files into it afterwards",
     nfsstat3.NFS3ERR_NOSPC: "cannot be created, because the replicas' disks are full; free space there",
@@ -68,8 +73,40 @@ def make_volume(cluster: Cluster, path: str, client: Client, say: Callable[[str]
 
     volume = run_as(cluster, admin, _WAIT_S, say, make, View.PRESENT)
     if volume is None:
-        raise LocalError("interrupted; no client was added")
+        raise LocalError("interrupted; no client was added or changed")
     return volume
+
+
+def volume_paths(cluster: Cluster) -> dict[int, str | None]:
+    """Return the paths of the clients' volumes, with None for removed ones.  Omit those that cannot be found soon."""
+    volumes, paths = {one.volume for one in cluster.clients if one.volume}, dict[int, str | None]()
+
+    async def find(admin: str) -> None:
+        with trio.move_on_after(_PATHS_WAIT_S):
+            async with open_client(cluster, admin, REGISTRY, follows=False) as core:
+                service, names = MetadataService(core, cluster.n, secrets.randbits), dict[int, str]()
+                if no_quorum(cluster.quorums, core.why_unreached()) is None:
+                    for volume in volumes:
+                        paths[volume] = await _path_of(service, volume, names)
+
+    if volumes and (admin := keeper_here(cluster)):
+        try:
+            trio.run(find, admin)
+        except* (QunfsError, OSError, KeyError):  # KeyError: a directory was moved meanwhile.
+            pass
+    return paths
+
+
+async def _path_of(service: MetadataService, obj: int, names: dict[int, str]) -> str | None:
+    """Return a directory's path, or None if it was removed.  ``names`` caches the entries of listed directories."""
+    path = ""
+    while obj != service.root:
+        if (parent := await service.lookup(SUPERUSER, obj, b"..")).status:
+            return None
+        if obj not in names:
+            names |= {one.fileid: os.fsdecode(one.name) async for one in service.entries(SUPERUSER, parent.object)}
+        obj, path = parent.object, f"/{names[obj]}{path}"
+    return path
 
 
 async def _ensure_directory(service: MetadataService, parent: int, path: str, owner: Credentials) -> fattr3:

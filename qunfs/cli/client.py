@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from qunfs.base.formatting import plain
 from qunfs.base.quantities import parse_size
 from qunfs.cli.config_changes import RECONNECT_SECONDS, await_clients, directory_and, take_over, tell_others
 from qunfs.cli.options import AsJson, cluster_directory
@@ -69,8 +70,9 @@ def list_clients(
 ) -> None:
     """List the clients and their rights.
 
-    The list comes from this machine's cluster.toml; no replica is contacted.  "qunfs status" shows whether a newer
-    version of that file exists.  A volume's number is the inode number of its top directory, as "ls -i" shows it.
+    The list comes from this machine's cluster.toml.  "qunfs status" shows whether a newer version of that file exists.
+    A volume's number is the inode number of its top directory, as "ls -i" shows it.  Its path is shown if an admin
+    client's keys are here and the replicas answer within three seconds.
 
     \b
     Example:
@@ -81,11 +83,13 @@ def list_clients(
     """
     from rich.table import Table
 
+    from qunfs.admin.volumes import volume_paths
     from qunfs.cluster import FILE_NAME, fork_check, load
     from qunfs.cluster.model import ID_MAX
 
     cluster = fork_check.checked(load(directory))
-    rows = [_row(cluster, client) for client in cluster.clients]
+    paths = volume_paths(cluster)
+    rows = [_row(cluster, client, paths.get(client.volume)) for client in cluster.clients]
     if as_json:
         print(json.dumps({"file_version": cluster.version, "clients": rows}, indent=2))
         return
@@ -101,16 +105,18 @@ def list_clients(
     console().print(table)
     for client in cluster.clients:
         if client.volume:
-            print(f"{client.name} is confined to volume {client.volume}")
+            where = f" ({plain(paths[client.volume] or 'removed')})" if client.volume in paths else ""
+            print(f"{client.name} is confined to volume {client.volume}{where}")
 
 
-def _row(cluster: "Cluster", client: "Client") -> dict[str, Any]:
+def _row(cluster: "Cluster", client: "Client", path: str | None) -> dict[str, Any]:
     try:
         has_keys = bool(cluster.client_tls(client.name))
     except (LocalError, OSError):
         has_keys = False
     fields = ("name", "index", "rights", "squash", "uids", "gids", "quota_bytes")
-    volume = {"volume": str(client.volume)} if client.volume else {}  # Many JSON parsers would round such a number.
+    # Many JSON parsers would round a volume's number.
+    volume = {"volume": str(client.volume), "volume_path": path} if client.volume else {}
     return {**{field: getattr(client, field) for field in fields}, "keys_here": has_keys, **volume}
 
 
@@ -123,13 +129,15 @@ def add(
     uids: Annotated[str | None, typer.Option(metavar="LOW-HIGH", help="Users it may act for; all by default.")] = None,
     gids: Annotated[str | None, typer.Option(metavar="LOW-HIGH", help="Groups it may act for; all by default.")] = None,
     volume: Annotated[str | None, typer.Option(metavar="/PATH", help="Confine it to this directory.")] = None,
+    context: typer.Context = None,  # type: ignore[assignment]
 ) -> None:
     """Add a client.
 
     Its keys are created in DIR/clients/NAME.  It can mount as soon as the replicas use the new cluster.toml.
 
     With --volume, the replicas confine the client to a directory, which is created if necessary.  An existing directory
-    must be empty, or already be a volume.  The cluster must be running.
+    must be empty, or already be a volume.  The cluster must be running.  If NAME is already confined to another volume,
+    only that changes: it keeps its keys, rights and quota, and must mount again.
 
     \b
     Example:
@@ -137,11 +145,11 @@ def add(
       qunfs client add c ann --volume /teams/ann
       qunfs client add c guest --rights ro --squash root --uids 1000-1999
 
-    Exit codes: 0 added, 1 not added, or a replica did not reload the file (one line says why), 2 wrong usage.
+    Exit codes: 0 done, 1 not done, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
     from qunfs.admin.membership_changes import require_newest
     from qunfs.admin.volumes import make_volume
-    from qunfs.cluster import Client, config_updates
+    from qunfs.cluster import Client, config_updates, load
 
     directory, name = directory_and(first, second)
     allowed: dict[str, Any] = {"rights": rights.value, "squash": squash.value}
@@ -151,6 +159,10 @@ def add(
         if text is not None
     }
     require_newest(directory)
+    if volume is not None and any(one.name == name and one.volume for one in load(directory).clients):
+        given = [field for field in allowed if (by := context.get_parameter_source(field)) and by.name != "DEFAULT"]
+        _change_volume(directory, name, volume, {field: allowed[field] for field in given})
+        return
     if volume is not None:
         cluster = config_updates.check_new_client(directory, name)
         allowed["volume"] = make_volume(cluster, volume, Client(0, name, b"", **allowed), say)
@@ -158,6 +170,21 @@ def add(
     _apply_change(cluster, f"client {name} is added")
     where = shlex.quote(str(directory))
     say(f"next: qunfs mount {where} M --client {name}; for another machine: qunfs bundle {where} --client {name}")
+
+
+def _change_volume(directory: Path, name: str, path: str, given: dict[str, Any]) -> None:
+    """Confine an existing client to another volume.  ``given`` has the other options, which must change nothing."""
+    from qunfs.admin.volumes import make_volume
+    from qunfs.cluster import config_updates, load
+    from qunfs.host import mounts
+
+    old = (cluster := load(directory)).client(name)
+    if others := [f"--{field}" for field, value in given.items() if value != getattr(old, field)]:
+        raise LocalError(f"client {name} already exists, and only its volume can change; omit {', '.join(others)}")
+    cluster = config_updates.set_volume(directory, name, make_volume(cluster, path, old, say))
+    _apply_change(cluster, f"the existing client {name} is now confined to {path}, instead of volume {old.volume}")
+    running = [record.mountpoint for record in mounts.records(cluster) if record.client == name]
+    say(f"restart its mounts and NFS servers, which fail from now on{': ' * bool(running)}{', '.join(running)}")
 
 
 @app.command()

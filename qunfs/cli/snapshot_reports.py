@@ -134,7 +134,7 @@ def tell_restored(snapshot: Snapshot, done: RestoreResult, is_in_place: bool, dr
     for path in done.volumes:
         say(
             f"the volume {path} has a new id; for each client that is still confined to the old one, run: "
-            f"qunfs client remove DIR NAME && qunfs client add DIR NAME --volume {shlex.quote(path)}"
+            f"qunfs client add DIR NAME --volume {shlex.quote(path)}"
         )
     for path, why in list(done.reasons.items())[:_REASONS_SHOWN]:
         print(f"{path}: {why}")

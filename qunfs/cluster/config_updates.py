@@ -77,6 +77,16 @@ def set_quota(directory: Path | str, name: str, quota_bytes: int | None) -> Clus
         return commit(cluster, clients=tuple(new if client is old else client for client in cluster.clients))
 
 
+def set_volume(directory: Path | str, name: str, volume: int) -> Cluster:
+    """Confine an already confined client to another volume, and return the changed cluster."""
+    with _changing(directory) as cluster:
+        old = cluster.client(name)
+        if old.volume in (0, volume):
+            raise LocalError(f"client {name} already exists, and {'has this' if old.volume else 'has no'} volume")
+        new = replace(old, volume=volume)
+        return commit(cluster, clients=tuple(new if client is old else client for client in cluster.clients))
+
+
 def set_schedule(
     directory: Path | str, schedule: tuple[ScheduleRule, ...] | None, keep_max_s: float | None = None
 ) -> Cluster:

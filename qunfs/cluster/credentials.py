@@ -28,8 +28,8 @@ def superuser_of(loaded: Cluster, name: str | None, changes: bool) -> Client:
 def missing_volume(name: str) -> LocalError:
     """Return the error for a confined client whose volume has no top directory."""
     return LocalError(
-        f"the volume of client {name} was removed, or is not yet loaded from a dump; for a new one, run: "
-        f"qunfs client remove DIR {name}, then: qunfs client add DIR {name} --volume /PATH"
+        f"the volume of client {name} was removed, or is not yet loaded from a dump; for a new or restored one, "
+        f"an admin can run: qunfs client add DIR {name} --volume /PATH"
     )
 
 

@@ -242,7 +242,10 @@ class QuClient(ClientNetworkDriver[Client]):
 
         Raises LocalError, and changes nothing, if it cannot.
         """
+        volume = self.volume
         super().take_over(new)
+        if self.volume != volume:
+            log.error("client %s has another volume now, so its requests fail: mount again", self._principal.name)
         self._use_limits()
 
     def on_connected(self, connection: Connection) -> None:

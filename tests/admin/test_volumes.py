@@ -18,6 +18,7 @@ from qunfs.cluster import config_diff, config_updates
 from qunfs.driver.registers import open_registers
 from qunfs.health.codes import Code
 from qunfs.health.problems import problems
+from qunfs.health.view import advice_for
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.upkeep import job_records, notices
@@ -94,7 +95,8 @@ def test_a_refused_client_leaves_nothing_behind(site):
         ("new", "/x/../y", "without '..'"),
         ("new", "x", "from the root"),
         ("new", "/x/" + "y" * 256, "255 bytes"),
-        ("taken", "/x", "already exists"),
+        ("client-2", "/x", "already exists"),
+        ("taken", "/teams/taken", "already exists"),
         ("a/b", "/x", "a/b"),
     ]:
         assert reason in refusal("client", "add", site.c, name, "--volume", path)
@@ -138,6 +140,69 @@ def test_commands_and_programs_start_at_the_volume(site):
     (site.base / "gone").mkdir()
     assert "volume of client ann was removed" in said("mount", site.c, site.base / "gone", "--client", "ann", code=1)
     assert "volume of client ann was removed" in refusal("status", site.c, "--check", "--client", "ann")
+
+
+@local_only
+def test_an_existing_client_gets_another_volume_and_keeps_the_rest(site):
+    def listed():
+        return next(
+            one for one in json.loads(here("client", "list", site.c, "--json")[1])["clients"] if one["name"] == "kim"
+        )
+
+    top = site.add("kim", "--uids", "0-1999")
+    site.quota("kim", "1G")
+    before = cluster.load(site.c).client("kim")
+    assert listed()["volume_path"] == "/teams/kim"
+    assert "--uids" in refusal("client", "add", site.c, "kim", "--volume", "/kim", "--uids", "0-5")
+    assert "already exists" in refusal("client", "add", site.c, "kim")
+    assert not (site.whole / "kim").exists()
+    with site.mounted("kim") as own:
+        assert here("client", "add", site.c, "kim", "--volume", "/kim", "--rights", "rw")[0] == 0
+        with pytest.raises(PermissionError):
+            (own / "late").touch()
+    assert "mount again" in site.logs("kim")
+    assert cluster.load(site.c).client("kim") == replace(before, volume=(site.whole / "kim").stat().st_ino)
+    with site.mounted("kim") as own:
+        (own / "new").touch()
+    assert (os.listdir(top), os.listdir(site.whole / "kim")) == ([], ["new"])
+    (site.whole / "kim").rename(site.whole / "teams/renamed")
+    assert listed()["volume_path"] == "/teams/renamed"
+    shutil.rmtree(site.whole / "teams/renamed")
+    assert listed()["volume_path"] is None
+
+
+def test_a_confined_client_pushes_with_only_its_own_keys(tmp_path):
+    skip_without_fuse()
+    c, own = cluster.create(tmp_path / "c", b=0, clients=1).directory, tmp_path / "own"
+    with up(c):
+        assert here("client", "add", c, "ann", "--volume", "/ann")[0] == 0
+        with mounted(c, tmp_path / "m", "--client", "ann") as top:
+            (top / "d").mkdir(0o700)
+            for name in ("d/file", "d/missing"):
+                (top / name).write_text(name)
+            missing = (top / "d/missing").stat().st_ino
+            subprocess.run(["chown", "-R", "1000:1000", top], check=True)
+        next(c.glob(f"clients/ann/contents/data/*/{missing:016x}")).unlink()
+        with config_updates.locked(c) as old:
+            config_updates.commit(old, clients=(old.clients[0], replace(old.clients[1], squash="root")))
+        done("contents", "enable", c)
+        shutil.copytree(c / "clients/ann", own / "clients/ann")
+        shutil.copy(c / "cluster.toml", own)
+        code, output = here("contents", "push", own, "--json")
+        assert (code, json.loads(output)["files"], list(json.loads(output)["left"])) == (4, 1, ["/d/missing"])
+        with mounted(c, tmp_path / "m") as top:
+            assert (top / "ann/d/file").read_text() == "d/file"
+        assert not re.search("qunfs (contents|snapshot)", here("status", own)[1])
+        assert "qunfs snapshot schedule" in here("status", c)[1]
+        assert "/ann" not in here("client", "list", own, "--json")[1]
+    assert json.loads(here("client", "list", c, "--json")[1])["clients"][1]["volume_path"] is None
+
+
+@pytest.mark.parametrize("code", Code)
+def test_no_remedy_tells_a_confined_client_to_run_an_admins_command(code):
+    admin = cluster.Client(1, "ann", b"")
+    assert advice_for(admin, code.remedy) == code.remedy
+    assert set(re.findall(r"qunfs (\w+)", advice_for(replace(admin, volume=1), code.remedy))) <= {"accept"}
 
 
 def test_a_mount_shows_only_the_volume(site):
