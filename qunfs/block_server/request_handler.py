@@ -55,6 +55,9 @@ class RequestHandler:
         self.store: Final = store
         self._quorums = quorums
         self._keep_max_ns = 0
+        self._clients: dict[int, Client] = {}
+        self._writers: dict[int, list[int]] = {}
+        """Map from each volume to the numbers of the confined clients that may write in it."""
 
     def answer(self, client: Client, request: Request) -> Answer | None:
         """Execute a request, and return the status and body of the reply.
@@ -98,6 +101,19 @@ class RequestHandler:
                 self.store.drop(time_s * 10**9, version)
         self.store.reserve_bytes = cluster.reserve_bytes
         self.store.quotas = {one.index: share for one in cluster.clients if (share := self._share(one)) is not None}
+        self._clients, self._writers = {one.index: one for one in cluster.clients}, {}
+        for one in cluster.clients:
+            if one.volume and one.rights == "rw":
+                self._writers.setdefault(one.volume, []).append(one.index)
+
+    def _payer(self, owner: int, volume: int) -> int:
+        """Return the new owner of a block that is used in ``volume``, in the form that ``BlockStore.charge`` takes."""
+        client, writers = self._clients.get(abs(owner)), self._writers.get(volume, [])
+        if client is not None and (client.volume == volume or (not client.volume and client.quota_bytes is not None)):
+            return owner
+        if len(writers) == 1:  # With several writers, it is unknown whose block this is.
+            return -writers[0]
+        return 0 if client is not None and client.volume else owner
 
     def _share(self, client: Client) -> int | None:
         return None if client.quota_bytes is None else share_of(self._quorums, client.quota_bytes)
@@ -154,6 +170,9 @@ class RequestHandler:
                 yes = store.condemn(names, request.time_ns)
             case Verb.PARDON:
                 yes = store.pardon(names)
+            case Verb.CHARGE:
+                volumes = dict(zip(names[::2], map(int.from_bytes, names[1::2]), strict=True))
+                yes = store.charge(list(volumes), lambda record: self._payer(record.owner, volumes[record.name]))
             case Verb.DELETE:
                 yes = store.delete(names, request.time_ns)
         return bytes(name in yes for name in names)

@@ -204,7 +204,7 @@ class BlockStore:
 
     def usage(self) -> Usage:
         """Return the space used, in total and by client, and the space left."""
-        charged = {owner: self._charged(owner, self.quotas.get(owner, 0)) for owner in +self._bytes}
+        charged = {owner: self._charged(owner, self.quotas.get(owner, 0)) for owner in map(abs, +self._bytes)}
         return Usage(self._clock(), self._blocks, self._bytes.total(), *self._disk_space(), charged)
 
     def left(self, owner: int, disk_bytes: int) -> SpaceNotice:
@@ -237,6 +237,23 @@ class BlockStore:
     def pardon(self, names: Sequence[bytes]) -> set[bytes]:
         """Remove the garbage mark from blocks, and return the names of those that had one."""
         return self._mark([one for one in self._entries(names) if one.condemned_ns and self._is_here(one)], 0)
+
+    def charge(self, names: Sequence[bytes], payer: Callable[[Record], int]) -> set[bytes]:
+        """Charge each block to the client that ``payer`` returns for it.  Return the names whose owner has changed.
+
+        The number is negated for a client that did not put the block, and is 0 for nobody.
+        """
+        changed = [
+            entry._replace(record=entry.record._replace(owner=owner))
+            for entry in self._entries(names)
+            if (owner := payer(entry.record)) != entry.record.owner
+        ]
+        if changed:
+            self._save(changed)
+            self._count()
+        for entry in changed:
+            self.change_log.note(entry.record.name)
+        return {entry.record.name for entry in changed}
 
     def delete(self, names: Sequence[bytes], before_ns: int) -> set[bytes]:
         """Delete the blocks that were marked before ``before_ns`` and are not pinned.  Return their names."""
@@ -354,7 +371,7 @@ class BlockStore:
 
     def _change_row(self, name: bytes) -> bytes:
         entry, pin = self._find(name), self._pins.of(name, self._clock())
-        return b"" if entry is None else name + PROMISE.pack(entry.record.owner, *pin, entry.condemned_ns > 0)
+        return b"" if entry is None else name + PROMISE.pack(abs(entry.record.owner), *pin, entry.condemned_ns > 0)
 
     def _is_here(self, entry: IndexEntry) -> bool:
         """Return whether an indexed block is neither known to be damaged nor erased.
@@ -392,9 +409,10 @@ class BlockStore:
         """Return the bytes charged to a client's quota.
 
         Blocks marked as garbage are exempt, up to the size of the quota, so that quota is freed long before they may be
-        deleted.
+        deleted.  Garbage that others put is exempt without limit.
         """
-        return self._bytes[owner] - min(self._condemned[owner], quota_bytes)
+        assigned = self._bytes[-owner] - self._condemned[-owner] if owner else 0
+        return assigned + self._bytes[owner] - min(self._condemned[owner], quota_bytes)
 
     def _take_from_disk(self, size: int, draw: int) -> bool:
         """Return whether a new block may use ``size`` bytes of disk, and account for any use of reserved space.
@@ -432,7 +450,7 @@ class BlockStore:
     def _put_again(self, entry: IndexEntry, block: bytes | memoryview, owner: int) -> None:
         record = entry.record
         if self._log.read(record) is None:
-            self._log.write(record, block)
+            self._log.write(record._replace(owner=abs(record.owner)), block)
         self._log.adopt(record.place // SEGMENT_BYTES)
         self._count_marks([entry], 0)
         if is_charged(entry, owner):

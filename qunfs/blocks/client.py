@@ -162,6 +162,11 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         """Remove the garbage mark from blocks, and return whether each had one."""
         return await self._ask_of_each(server, Verb.PARDON, names)
 
+    async def charge(self, server: int, volumes: Mapping[bytes, int]) -> None:
+        """Tell a server in which volume each block is used, or 0 for none, so that it charges the right quota."""
+        names = [part for name, volume in volumes.items() for part in (name, volume.to_bytes(NAME_BYTES))]
+        await self._ask_of_each(server, Verb.CHARGE, names)
+
     async def delete(self, server: int, names: Sequence[bytes], before_ns: int) -> list[bool]:
         """Delete the blocks marked before ``before_ns`` on the server's clock.  Return whether each was deleted."""
         return await self._ask_of_each(server, Verb.DELETE, names, before_ns)

@@ -131,8 +131,9 @@ class BlockBatch:
     Even blocks that were stored before are sent, because only a new PUT protects them from garbage collection.
     """
 
-    def __init__(self, vault: EncryptedStore) -> None:
+    def __init__(self, vault: EncryptedStore, volume: int = 0) -> None:
         self.vault: Final = vault
+        self._volume = volume
         self.sealed: Final[dict[bytes, bytes]] = {}
 
     def add(self, plain: bytes, *, cached: bool = True) -> bytes:
@@ -140,7 +141,7 @@ class BlockBatch:
         plain = without_zeros(plain)
         if not plain:
             return HOLE
-        sealed = self.vault.seal.seal(plain)
+        sealed = self.vault.seal.seal(plain, self._volume)
         name = name_of(sealed)
         self.sealed[name] = sealed
         if cached:

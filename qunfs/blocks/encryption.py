@@ -2,7 +2,7 @@
 
 An encrypted (*sealed*) block is a *salt*, which is a keyed hash of the plaintext, followed by the AES-256-GCM
 ciphertext under a key derived from the salt.  So no key ever encrypts two different blocks, and the nonce can be
-constant.
+constant.  Each volume has its own key for salts, so equal blocks in different volumes get different names.
 """
 
 import errno
@@ -31,9 +31,12 @@ class ContentsCipher:
         self._for_salts = blake3(key, derive_key_context="qunfs blocks 1 salts").digest()
         self._for_keys = blake3(key, derive_key_context="qunfs blocks 1 keys").digest()
 
-    def seal(self, plain: bytes) -> bytes:
-        """Encrypt a block into the form that servers store."""
-        salt = blake3(plain, key=self._for_salts).digest(_SALT_BYTES)
+    def seal(self, plain: bytes, volume: int = 0) -> bytes:
+        """Encrypt a block of a file in ``volume`` into the form that servers store."""
+        key = self._for_salts
+        if volume:
+            key = blake3(key + volume.to_bytes(8), derive_key_context="qunfs blocks 1 volume salts").digest()
+        salt = blake3(plain, key=key).digest(_SALT_BYTES)
         return salt + self._cipher(salt).encrypt(_NONCE, plain, None)
 
     def open(self, sealed: bytes | memoryview) -> bytes:

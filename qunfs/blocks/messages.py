@@ -92,6 +92,8 @@ class Verb(IntEnum):
     """Import a row of the snapshot catalog, which is packed into two name-sized fields."""
     RETAIN = 16
     """Like PIN, but also keep the pins when the oldest snapshots are next dropped.  Needs protocol 14."""
+    CHARGE = 17
+    """Correct blocks' quota owners.  Each name is followed by the id of a volume that uses it.  Needs protocol 15."""
 
 
 STATUS_VERBS: Final = (Verb.USAGE, Verb.CONDITION, Verb.CATALOG)
@@ -193,8 +195,8 @@ def parse_request_untrusted(payload: bytes) -> Request:
     count, rest = divmod(len(payload) - start, NAME_BYTES)
     if kind != QUESTION or detail >= len(Verb) or rest or count > NAMES_MAX:
         raise MalformedMessage("an invalid block request")
-    if (detail in (Verb.NEWS, Verb.CARRY_ROW) and count != 2) or (detail == Verb.CARRY and count % 2):
-        raise MalformedMessage("a resize request with a wrong number of names")
+    if (detail in (Verb.NEWS, Verb.CARRY_ROW) and count != 2) or (detail in (Verb.CARRY, Verb.CHARGE) and count % 2):
+        raise MalformedMessage("a request with a wrong number of names")
     names = [payload[at : at + NAME_BYTES] for at in range(start, len(payload), NAME_BYTES)]
     return Request(kind, detail, names, time_ns=_TIME.unpack_from(payload, HEAD_BYTES)[0])
 

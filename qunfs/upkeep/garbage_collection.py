@@ -20,6 +20,7 @@ from qunfs.blocks.messages import Listed
 from qunfs.fsck.findings import FINDINGS_MAX
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.protocol_numbers import VOLUME_CHARGES
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.server_group import left_out_lines
 
@@ -109,6 +110,8 @@ class _Sweep:
         self._survey, self._blocks, self._grace_ns, self._dry_run = survey, survey.holders.blocks, grace_ns, dry_run
         self._began: dict[int, int] = {}
         self._done = self._total = 0
+        cluster = survey.core.cluster
+        self._charges = cluster.protocol >= VOLUME_CHARGES and any(client.volume for client in cluster.clients)
         self.swept = [ServerGcCounts(server) for server in range(survey.holders.quorums.n)]
 
     async def read_clock(self, server: int) -> None:
@@ -140,6 +143,9 @@ class _Sweep:
         due = [one for one in garbage if not self._grace_ns or 0 < one.condemned_ns < before]
         if not self._dry_run:
             await self._blocks.pardon(server, [one.name for one in named if one.condemned_ns])
+            if self._charges:
+                volume_of = self._survey.inventory.volume_of
+                await self._blocks.charge(server, {one.name: volume_of(one.name) for one in named})
             await self._blocks.condemn(server, unmarked, began)
             due = list(compress(due, await self._blocks.delete(server, [one.name for one in due], before)))
         freed = sum(one.size for one in due)

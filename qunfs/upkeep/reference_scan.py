@@ -172,7 +172,7 @@ class ReferenceScan:
     def _note(self, obj: int, attributes: fattr3, root: bytes) -> None:
         self._has_seen_loss |= bool(attributes.loss)
         if root:
-            self.inventory.take_root(obj, root)
+            self.inventory.take_root(obj, root, attributes.extension.volume)
         elif attributes.store != REPLICATED and attributes.store and attributes.size:
             self.inventory.take_local(obj)
 

@@ -1,8 +1,8 @@
 """Operations on byte ranges of a file: SEEK_HOLE and SEEK_DATA, fallocate(2) and copy_file_range(2).
 
 Every change goes through ``FileLayer.write``, so all rules for writes apply.  In replicated files, zeros are not stored
-and identical blocks are stored once.  Writing zeros therefore makes holes, and a copy shares the blocks of its source.
-The copy still uploads those blocks again, which keeps the garbage collector from deleting them.
+and identical blocks are stored once.  Writing zeros therefore makes holes, and a copy shares the blocks of its source,
+except across a volume's border.  The copy still uploads those blocks again, which keeps gc from deleting them.
 """
 
 from enum import IntFlag

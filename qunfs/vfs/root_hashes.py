@@ -97,7 +97,7 @@ class RootCommitter:
             return file.replicated
         if file.dirty:
             self._files.errors.add(file.object, StatusError(nfsstat3.NFS3ERR_REMOTE))
-        return file.become_replicated(FileDraft(self._vault))
+        return file.become_replicated(FileDraft(self._vault, file.known.extension.volume))
 
     def draft_of(self, file: OpenFile) -> FileDraft:
         return self.state_of(file).draft
@@ -309,7 +309,7 @@ class RootCommitter:
         """Record a successful or queued commit: base further writes on the new version, and update the caches."""
         was_local = file.replicated is None
         # Bypass state_of(), which would record this client's own truncation as a loss of local writes.
-        state = file.replicated or file.become_replicated(FileDraft(self._vault))
+        state = file.replicated or file.become_replicated(FileDraft(self._vault, attributes.extension.volume))
         state.draft.begin_at(version)
         state.root_ctime = attributes.ctime
         self._files.learn(attributes, asked)
@@ -379,7 +379,7 @@ class AppendRetrier:
         status, attributes, root = await ask_for_root(self._service, old.home, old.credentials)
         if status is not nfsstat3.NFS3_OK or attributes is None:
             raise StatusError(status)
-        draft = FileDraft(self._vault)
+        draft = FileDraft(self._vault, attributes.extension.volume)
         draft.begin_at(ContentsVersion(root, attributes.size))
         draft.append(self._vault.seal.open(entry.appended))
         version, batch = await draft.seal()

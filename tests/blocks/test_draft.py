@@ -55,6 +55,16 @@ async def test_the_format_of_blocks_and_trees_stays(blocks):
     assert not any(b"known" in sealed for sealed in blocks.kept.values())
 
 
+async def test_volumes_share_no_blocks_and_readers_need_no_volume(blocks):
+    data = b"x" * (BLOCK_BYTES + 1)
+    for volume in (0, 7, 9, 7):
+        draft, reader = FileDraft(EncryptedStore(blocks, SEAL), volume), FileDraft(EncryptedStore(blocks, SEAL))
+        draft.write(0, data)
+        reader.begin_at(await draft.store())
+        assert await reader.read(0, len(data)) == data
+    assert len(blocks.kept) == 3 * 3
+
+
 @pytest.mark.parametrize("sealed", [b"", bytes(20), bytes(64), ContentsCipher(bytes(32)).seal(b"text")])
 def test_what_the_key_has_not_sealed_is_an_error(sealed):
     with pytest.raises(Damaged):

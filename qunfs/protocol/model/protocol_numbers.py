@@ -20,6 +20,8 @@ SHARING: Final = 14
 """The protocol that added volumes and ACLs."""
 QUEUES: Final = 15
 """The protocol that added the queue for contended objects."""
+VOLUME_CHARGES: Final = 15
+"""The protocol from which gc tells the block servers in which volume each block is used."""
 PROTOCOL: Final = 15
 """The newest protocol that this release supports."""
 OLDEST: Final = FIRST

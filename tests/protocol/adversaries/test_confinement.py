@@ -273,7 +273,7 @@ def _block_cases(made, directory):
     kinds = {blocks.PUT: OPEN, blocks.GET: OPEN}  # Only a reader of a file can learn the names of its blocks.
     verbs = {
         **dict.fromkeys(("USAGE", "HAS", "CATALOG", "CONDITION"), OPEN),
-        **dict.fromkeys(("LIST", "CONDEMN", "PARDON", "DELETE", "SCRUBBED"), UNCONFINED),
+        **dict.fromkeys(("LIST", "CONDEMN", "PARDON", "DELETE", "SCRUBBED", "CHARGE"), UNCONFINED),
         **dict.fromkeys(("PIN", "PINNED", "RETAIN", "ENTER", "ENTER_COPY"), UNCONFINED),
         **dict.fromkeys(("NEWS", "CARRY", "CARRY_ROW"), NO_CLIENT),
     }
@@ -282,7 +282,7 @@ def _block_cases(made, directory):
     handler, name = RequestHandler(BlockStore(directory, made.identity), made.quorums), name_of(bytes(100))
 
     def is_served(kind, detail, volume):
-        request = blocks.Request(kind, detail, [name], bytes(100))
+        request = blocks.Request(kind, detail, [name, name], bytes(100))
         status, _ = handler.answer(replace(made.client(), volume=volume), request)
         assert status in (blocks.Status.OK, blocks.Status.FORBIDDEN)
         handler.commit()
