@@ -123,6 +123,8 @@ class BlockStore:
         self._count()
         self._overdrawn = 0
         """Bytes taken from the disk's reserved space since a block last fitted without using that space."""
+        self._least_excess: dict[int, tuple[int, int]] = {}
+        """Map from a client to its quota, and the least by which it has exceeded that quota at any PUT."""
         self._cut_to_segments()
         self._recover()
         self._allocate_ballast()
@@ -145,9 +147,9 @@ class BlockStore:
             self._catch_up()
         entry = self._find(name)
         size = footprint(len(block))
-        is_over_quota = (
-            quota_bytes is not None and self._charged(owner, quota_bytes) + size > quota_bytes + OVERDRAFT_BYTES[draw]
-        )
+        if quota_bytes is None:
+            self._least_excess.pop(owner, None)
+        is_over_quota = quota_bytes is not None and size > self._quota_left(owner, quota_bytes, draw)
         if is_over_quota and is_charged(entry, owner):
             return Status.OVER_QUOTA
         if entry is not None:
@@ -395,6 +397,14 @@ class BlockStore:
         deleted.
         """
         return self._bytes[owner] - min(self._condemned[owner], quota_bytes)
+
+    def _quota_left(self, owner: int, quota_bytes: int, draw: int) -> int:
+        """Return the bytes that a PUT may add.  Truncations keep their overdraft if a quota is set below the usage."""
+        excess = self._charged(owner, quota_bytes) - quota_bytes
+        known_quota, least = self._least_excess.get(owner, (quota_bytes, excess))
+        least = max(0, min(least, excess) if known_quota == quota_bytes else excess)
+        self._least_excess[owner] = (quota_bytes, least)
+        return OVERDRAFT_BYTES[draw] - excess + (least if draw == Overdraft.SHORTENING else 0)
 
     def _take_from_disk(self, size: int, draw: int) -> bool:
         """Return whether a new block may use ``size`` bytes of disk, and account for any use of reserved space.

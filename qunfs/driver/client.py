@@ -21,6 +21,7 @@ from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.client.update_round import credible
 from qunfs.protocol.model.errors import Moved, NoRoom
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.messages import Chore, Reply, StatusQuery, StatusReply, Watch
@@ -36,6 +37,8 @@ _NEAR_S: Final = 0.001
 _FASTEST_KEPT_S: Final = 600.0
 """How long the fastest query time is remembered.  It outlasts most load bursts, but a client may change networks."""
 _WARN_EVERY_S: Final = 60.0
+_FILE_BYTES: Final = 500
+"""Approximate allowance that a file with a short name takes."""
 
 
 class QuClient(ClientNetworkDriver[Client]):
@@ -205,6 +208,26 @@ class QuClient(ClientNetworkDriver[Client]):
         if not isinstance(wall_ns, int):
             return reply.values
         return {**reply.values, "clock_ahead_s": (wall_ns - (asked + WALL.now()) / 2) / 1e9}
+
+    async def file_allowance(self) -> tuple[int, int] | None:
+        """Return about how many files the volume's allowance permits, in all and from now on, or None if unknown."""
+        levels: list[tuple[int, int]] = []
+        allowances: list[tuple[int, int]] = []
+
+        async def ask(server: int) -> None:
+            rows = (await self.server_status(server) or {}).get("growth")
+            for row in rows if isinstance(rows, tuple | list) else ():
+                if isinstance(row, tuple | list) and [*map(type, row)] == [int] * 4 and row[0] == self.index:
+                    levels.append((max(0, row[1]), 1 << server))
+                    allowances.append((row[2], 1 << server))
+            if self._cluster.quorums.contains_quorum(sum({mask for _, mask in levels})):
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for server in range(self._cluster.n if self.volume else 0):
+                nursery.start_soon(ask, server)
+        level, allowance = (credible(self._cluster.quorums, told) for told in (levels, allowances))
+        return (allowance // _FILE_BYTES, max(0, allowance - level) // _FILE_BYTES) if allowance > 0 else None
 
     async def ask(self, server: int, question: Question, timeout_s: float) -> Reply | None:
         """Send a request to one server and return its reply, which may be a lie, or None after the timeout."""

@@ -8,6 +8,7 @@ docs/internals/locks.md.
 """
 
 import contextlib
+import errno
 import math
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
@@ -25,7 +26,7 @@ from qunfs.locks.recall_tracker import SILENCE_S
 from qunfs.locks.table import LockTable, Request
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.locks import CLAIMS_MAX, CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX
-from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.errors import NoRoom, QunfsError
 from qunfs.protocol.model.operation import Credentials
 
 IDLE_S: Final = 60.0
@@ -253,7 +254,9 @@ class ClaimKeeper:
             try:
                 may_pause = await self._step()
             except QunfsError as error:
-                self._refuse(self._free_requests(), LocksUnavailable(f"cannot acquire a lock ({error}); {_REMEDY}"))
+                refusal = LocksUnavailable(f"cannot acquire a lock ({error}); {_REMEDY}")
+                refusal.errno = errno.ENOSPC if isinstance(error, NoRoom) else refusal.errno
+                self._refuse(self._free_requests(), refusal)
                 self._who = self._accepted_credentials
                 if self.claim is not None or self._reliance.is_rung():
                     await self._runtime.signal().wait(RETRY_S)

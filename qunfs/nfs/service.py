@@ -37,7 +37,13 @@ class MetadataService(AttributeProcedures, NamingProcedures, RenameProcedures, L
     async def fsstat(self, cred: Credentials, fsroot: nfs_fh3) -> FSSTAT3res:
         """Run FSSTAT (RFC 1813, section 3.3.18).  The byte counts are zero, because replicas store no file contents."""
         got = await self.getattr(cred, fsroot)
-        return FSSTAT3res(got.status, got.obj_attributes, tfiles=_FILES, ffiles=_FILES, afiles=_FILES)
+        total, free = await self.file_allowance() or (_FILES, _FILES)
+        return FSSTAT3res(got.status, got.obj_attributes, tfiles=total, ffiles=free, afiles=free)
+
+    async def file_allowance(self) -> tuple[int, int] | None:
+        """Return about how many files a confined client may have in all, and may still create, or else None."""
+        ask = getattr(self._core, "file_allowance", None)
+        return None if ask is None else await ask()
 
     async def fsinfo(self, cred: Credentials, fsroot: nfs_fh3) -> FSINFO3res:
         """Run FSINFO (RFC 1813, section 3.3.19).  Read and write sizes are zero: this service has no READ or WRITE."""

@@ -129,10 +129,10 @@ class QueryProcedures:
 
     async def fsstat(self, call: RpcCall) -> bytes:
         grant = await self._access.grant(call, read_handle(call.arguments))
-        got, disk = await self._service.fsstat(grant.credentials, grant.obj), await self._data.statvfs()
+        got, disk = await self._service.getattr(grant.credentials, grant.obj), await self._data.statvfs()
         sizes = [blocks * disk.f_frsize for blocks in (disk.f_blocks, disk.f_bfree, disk.f_bavail)]
         figures = b"".join(map(hyper, (*sizes, disk.f_files, disk.f_ffree, disk.f_favail)))
-        return self._result(grant, got.status, got.obj_attributes, figures + uint(got.invarsec))
+        return self._result(grant, got.status, got.obj_attributes, figures + uint(0))
 
     async def fsinfo(self, call: RpcCall) -> bytes:
         grant = await self._access.grant(call, read_handle(call.arguments))

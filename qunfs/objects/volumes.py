@@ -79,4 +79,9 @@ def _stays_within(volume: int, operation: Operation, views: Mapping[int, ObjectV
     return all(is_within(volume, obj, view) for obj, view in views.items())
 
 
-REGISTRY.stays_within = _stays_within
+def _volume_of(obj: int, view: ObjectView) -> int:
+    row = view.get(ATTRIBUTES_ROW) if is_valid(obj) else None
+    return unpack_extension(last_of(view)[0][ACCESS.size :] if row is None else split_row(row)[1]).volume
+
+
+REGISTRY.stays_within, REGISTRY.volume_of = _stays_within, _volume_of

@@ -238,6 +238,46 @@ def test_the_growth_limit_stops_one_client_until_it_removes_files_or_gets_more(s
         eventually(lambda: can_grow(own))
 
 
+@pytest.mark.parametrize(("name", "options"), [("lowered", ()), ("lowered-queued", ("-o", "writeback"))])
+def test_a_lowered_quota_leaves_reading_removing_and_truncating(site, name, options):
+    inside = site.add(name)
+    with site.mounted(name, *options) as own:
+        data = os.urandom(40 * MIB)
+        (own / "large").write_bytes(data)
+        (own / "directory").mkdir()
+        assert all(can_grow(own) for _ in range(170))
+        site.quota(name, "1M")
+        eventually(lambda: os.statvfs(own).f_ffree == 0)
+        assert not can_grow(own)
+        (own / "large").chmod(0o600)
+        subprocess.run(["flock", own / "large", "true"], check=True, timeout=60)
+        os.truncate(own / "large", 39 * MIB + 1)
+        assert (own / "large").read_bytes() == data[: 39 * MIB + 1]
+        (own / "large").unlink()
+        (own / "directory").rmdir()
+        for path in list(inside.iterdir()):
+            path.unlink()
+        eventually(lambda: os.statvfs(own).f_ffree > 0.9 * os.statvfs(own).f_files)
+        assert can_grow(own)
+
+
+@local_only
+def test_df_counts_new_files_but_no_changes_of_mode(site):
+    site.add("counted")
+    site.quota("counted", "64M")
+    with site.mounted("counted") as own:
+        eventually(lambda: 8000 < os.statvfs(own).f_ffree < 9000)
+        before = os.statvfs(own).f_ffree
+        for number in range(200):
+            (own / f"file-{number}").write_text("x")
+        left = os.statvfs(own).f_ffree
+        assert 160 < before - left < 240
+    with site.mounted("counted") as own:
+        subprocess.run(["chmod", "-R", "go-rwx", own], check=True)
+        subprocess.run(["touch", *own.iterdir()], check=True)
+        assert os.statvfs(own).f_ffree >= left - 2  # The mount may have opened its first lease.
+
+
 @local_only
 def test_a_confined_client_cannot_speak_for_upkeep(site, monkeypatch):
     site.add("mal")

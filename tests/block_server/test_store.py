@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from qunfs.block_server.log import HEADER_BYTES, PAGE_BYTES, SEGMENT_BYTES, Log, footprint
-from qunfs.block_server.store import RECENT_MAX, BlockStore
-from qunfs.blocks.messages import Status
+from qunfs.block_server.store import OVERDRAFT_BYTES, RECENT_MAX, BlockStore
+from qunfs.blocks.messages import Overdraft, Status
 from qunfs.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
 from qunfs.protocol.model.errors import StorageError
 from tests.block_server.stores import fill, now, opened, spoil
@@ -285,3 +285,18 @@ def on_a_small_disk(directory: Path) -> None:
 
 if __name__ == "__main__":
     on_a_small_disk(Path(sys.argv[1]))
+
+
+def test_truncations_overdraw_from_the_usage_at_which_a_quota_was_lowered(tmp_path, monkeypatch):
+    size = footprint(5000)
+    monkeypatch.setitem(OVERDRAFT_BYTES, Overdraft.SHORTENING, 2 * size)
+    store, blocks = opened(tmp_path), [bytes([number]) * 5000 for number in range(10)]
+
+    def put(quota, draw=Overdraft.NOTHING):
+        block = blocks.pop()
+        return store.put(name_of(block), block, 1, quota, draw) is not Status.OVER_QUOTA
+
+    assert all(put(100 * size) for _ in range(6))
+    assert not put(size)
+    assert [put(size, Overdraft.SHORTENING) for _ in range(3)] == [True, True, False]
+    store.close()

@@ -1,15 +1,15 @@
 """Batch several calls into one update (docs/internals/protocol.md, "Groups")."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Final
 
 import msgpack
 
 from qunfs.protocol.client.context import ClientContext, Running, ids_and_types
 from qunfs.protocol.client.update import refusal_of, update
-from qunfs.protocol.model.errors import NoRoom, QunfsError
+from qunfs.protocol.model.errors import NoRoom, OperationRefused, OutcomeUnknown, QunfsError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.operation import GROUP, MEMBERS_MAX, NO_SESSION, Call, Code, Operation, Registry, time_within
+from qunfs.protocol.model.operation import GROUP, MEMBERS_MAX, NO_SESSION, Call, Code, Operation, time_within
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import FIRST, protocol_of, version_in
 
@@ -97,26 +97,19 @@ def update_together(context: ClientContext, group: Group) -> Running:
         answer = yield from update(context, group.call(GROUP), queued=True)
         return _results(answer)
     except NoRoom as error:
-        no_room = error
-    rest = _needing_no_room(context.registry, group.members)
-    rest.conditions.extend(group.conditions)
+        if len(group.members) == 1:
+            return [error]
     results: list[bytes | QunfsError] = []
-    if rest.members:
-        answer = yield from update(context, rest.call(GROUP), queued=True)
-        results = _results(answer)
-    return [no_room if context.registry.grows(member) else results.pop(0) for member in group.members]
-
-
-def _needing_no_room(registry: Registry, members: Sequence[Operation]) -> Group:
-    """Return a group of only those members that need no free space.
-
-    Full disks must not block a removal just because it was batched with a creation.
-    """
-    rest = Group()
-    for member in members:
-        if not registry.grows(member):
-            rest.add(member, frozenset())
-    return rest
+    for member in group.members:  # A removal must not fail just because it was batched with an update that needs space.
+        alone = Group()
+        alone.add(member, frozenset())
+        alone.conditions.extend(group.conditions)
+        try:
+            answer = yield from update(context, alone.call(GROUP), queued=True)
+            results += _results(answer)
+        except (OperationRefused, OutcomeUnknown) as error:
+            results.append(error)
+    return results
 
 
 def _results(answer: bytes) -> list[bytes | QunfsError]:

@@ -232,6 +232,8 @@ class AskTurns(NamedTuple):
         return _pack(Type.TURNS, number, self)
 
 
+OVER_ALLOWANCE: Final = b"over allowance"
+"""The answer in a BUSY reply to an update that the growth limit refuses."""
 QUEUE_UP: Final = b"queue "
 """Start of the answer in a BUSY reply that tells the client to send :class:`Enqueue`.  A ticket follows."""
 

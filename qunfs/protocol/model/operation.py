@@ -232,6 +232,8 @@ class Registry:
         """
         self.stays_within: Callable[[int, Operation, Mapping[int, ObjectView]], bool] | None = None
         """Function that returns whether a client confined to a volume may run an operation on these versions."""
+        self.volume_of: Callable[[int, ObjectView], int] | None = None
+        """Function that returns the volume in which this version of an object lies, or 0."""
         self.awaited_row: Callable[[ObjectView, int, bytes], bytes] | None = None
         """Function that returns the key of the row that a client's Watch for a name waits for, or ``b""``."""
         for name in (VOID, GROUP, CHAIN):  # For GROUP and CHAIN the members run, and this body never does.
@@ -246,7 +248,7 @@ class Registry:
         other.naming_rows.update(self.naming_rows)
         other.ages.update(self.ages)
         other.mirrored.update(self.mirrored)
-        other.stays_within, other.awaited_row = self.stays_within, self.awaited_row
+        other.stays_within, other.volume_of, other.awaited_row = self.stays_within, self.volume_of, self.awaited_row
         return other
 
     def register(self, method: Method) -> None:

@@ -20,6 +20,8 @@ SHARING: Final = 14
 """The protocol that added volumes and ACLs."""
 QUEUES: Final = 15
 """The protocol that added the queue for contended objects."""
+ALLOWANCE_REFUSALS: Final = 15
+"""The protocol from which a BUSY reply says if the growth limit is its reason."""
 PROTOCOL: Final = 15
 """The newest protocol that this release supports."""
 OLDEST: Final = FIRST

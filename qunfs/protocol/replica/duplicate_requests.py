@@ -36,11 +36,11 @@ ENTRY_BYTES_MIN: Final = 256
 SWEPT_MAX: Final = 512
 """Maximum number of entries that one update checks for expiry."""
 
-_ENTRIES: Final = b"\x00d"
-_AFTER_ENTRIES: Final = b"\x00e"
-_HORIZONS: Final = b"\x00h"
+ENTRIES: Final = b"\x00d"
+AFTER_ENTRIES: Final = b"\x00e"
+HORIZONS: Final = b"\x00h"
 _CLIENT: Final = struct.Struct(">I")
-_CLIENT_END: Final = len(_ENTRIES) + _CLIENT.size
+_CLIENT_END: Final = len(ENTRIES) + _CLIENT.size
 _AFTER_ALL_SESSIONS: Final = b"\xff" * (SESSION_BYTES + 1)
 _HEAD: Final = struct.Struct(">Qq")
 """Entry header: the sequence number, then ``~(2 * timestamp_us + lasting)``.
@@ -59,7 +59,7 @@ _Rows = list[tuple[bytes, bytes]]
 
 def key_of(client: int, session: bytes) -> bytes:
     """Return the row key of the cache entry for a client's session."""
-    return _ENTRIES + _pack_client(client) + session
+    return ENTRIES + _pack_client(client) + session
 
 
 def recall(home: ObjectView, key: bytes, entry: bytes | None, operation: Operation) -> tuple[Code, bytes] | None:
@@ -95,7 +95,7 @@ def remember(
 def outdated_bytes(home: ObjectView, now_ns: int) -> int:
     """Return the total size of the cache entries that have expired by ``now_ns`` or have no timestamp yet."""
     now = now_ns // 1000
-    rows = home.scan(_ENTRIES, _AFTER_ENTRIES)
+    rows = home.scan(ENTRIES, AFTER_ENTRIES)
     return sum([len(key) + len(entry) for key, entry in rows if _stamp_of(entry) == _UNSTAMPED or _is_old(entry, now)])
 
 
@@ -125,7 +125,7 @@ def _is_old(entry: bytes, now: int) -> bool:
 
 
 def _horizon_key(key: bytes, lasting: bool) -> bytes:
-    return _HORIZONS + key[len(_ENTRIES) : _CLIENT_END] + (b"\x01" if lasting else b"\x00")
+    return HORIZONS + key[len(ENTRIES) : _CLIENT_END] + (b"\x01" if lasting else b"\x00")
 
 
 def _horizon(home: ObjectView, horizon_key: bytes) -> int:
@@ -143,9 +143,9 @@ def _drop(home: ObjectView, key: bytes, entry: bytes) -> None:
 
 def _sweep(home: ObjectView, own: bytes, now: int) -> int:
     """Evict expired entries of all clients, timestamp old-format entries, and return how many were examined."""
-    rows: _Rows = list(islice(home.scan(_ENTRIES, _AFTER_ENTRIES), SWEPT_MAX))
+    rows: _Rows = list(islice(home.scan(ENTRIES, AFTER_ENTRIES), SWEPT_MAX))
     if len(rows) == SWEPT_MAX:  # Each session starts at its own key, so that every entry is examined eventually.
-        rows = [*islice(home.scan(own, _AFTER_ENTRIES), SWEPT_MAX), *[row for row in rows if row[0] < own]][:SWEPT_MAX]
+        rows = [*islice(home.scan(own, AFTER_ENTRIES), SWEPT_MAX), *[row for row in rows if row[0] < own]][:SWEPT_MAX]
     for key, entry in rows:
         if _stamp_of(entry) == _UNSTAMPED:
             home.put(key, _entry(_head_of(entry)[0], now, _is_lasting(entry), entry[_HEAD_BYTES:]))

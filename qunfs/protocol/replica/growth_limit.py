@@ -1,8 +1,8 @@
-"""Rate limit on the metadata that a confined client adds to a replica (docs/internals/sharing.md, "Growth").
+"""Rate limit on the metadata that confined clients add to a replica (docs/internals/sharing.md, "Growth").
 
-Each client has a leaky bucket that drains by its allowance in a day.  Above one allowance, the replica tells that
-client that the disk is full.  Above two, it answers BUSY, which promises nothing, so replicas need not agree on the
-count.
+Each volume has a leaky bucket that drains by its allowance in a day.  Above one allowance, the replica tells the
+volume's clients that the disk is full.  Above two, it answers BUSY to updates that add rows.  That promises nothing,
+so replicas need not agree on the count.
 """
 
 import struct
@@ -10,8 +10,10 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory
-from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.model.lease import MARK_KEY
+from qunfs.protocol.model.operation import FINAL_KEY, TYPE_KEY
 from qunfs.protocol.replica.admission import Rights
+from qunfs.protocol.replica.duplicate_requests import AFTER_ENTRIES, ENTRIES, HORIZONS
 from qunfs.protocol.store.interface import Overlay, StoreView
 
 ALLOWANCE_MIN: Final = 4 << 20
@@ -23,9 +25,17 @@ _ROW_BYTES: Final = 16
 _OBJECT_BYTES: Final = 256
 """Estimated storage overhead of a row, and of an object's history."""
 _REFUNDED_BYTES: Final = 2048
-"""Bytes that one update can free for a full refund.  Further ones count half, because old versions still hold them."""
+"""Bytes that one update can free in an object for a full refund.  Old versions still hold the further ones."""
+_FREE_REPLY_BYTES: Final = 4096
+"""Bytes of cached replies that an object holds free of charge, which is enough for about 20 sessions."""
+_SMALL_BYTES: Final = 1024
+"""Most that an update may cost for each of its objects, and still be accepted above two allowances."""
+_LOWERED_LEVEL: Final = 1.125
+"""Highest level, in allowances, just after the allowance was lowered.  It leaves room for queued updates."""
 _PENDING_MAX: Final = 4096
-_NOTE: Final = b"growth %d"
+_NOTE: Final = b"growth of volume %d"
+_CLIENT_NOTE: Final = b"growth %d"
+"""Name under which earlier releases stored an account for each client."""
 _ACCOUNT: Final = struct.Struct(">dqqd")
 
 
@@ -37,69 +47,125 @@ def daily_allowance(quota_bytes: int | None) -> int:
 def cost_of(own: Sequence[ReplicaHistory], views: Mapping[int, Overlay]) -> tuple[int, int]:
     """Return the bytes to charge for an update, and the bytes by which it grows the data at rest.
 
-    Both are negative if it frees enough.  All rows count, including lock claims and cached replies.
+    Both are negative if it frees enough.  All rows count, except for some that every update needs.
     """
-    added, freed, removed = _OBJECT_BYTES * own.count(ZERO_HISTORY), 0, 0
+    charge = growth = _OBJECT_BYTES * own.count(ZERO_HISTORY)
+    for view in views.values():
+        changes, added, freed, replies = view.settle(), 0, 0, 0
+        for at in range(0, len(changes), 3):
+            key = changes[at] or b""
+            old, new = _size(key, changes[at + 1]), _size(key, changes[at + 2])
+            growth += new - old
+            if key.startswith(ENTRIES):
+                replies += new - old
+            elif not _is_free(key):
+                added, freed = added + new, freed + old
+        is_removed = FINAL_KEY in view.writes
+        cached = (
+            sum([_size(key, row) for key, row in view.scan(ENTRIES, AFTER_ENTRIES)]) if replies or is_removed else 0
+        )
+        charge += added - freed + max(cached, _FREE_REPLY_BYTES) - max(cached - replies, _FREE_REPLY_BYTES)
+        large = max(0, freed - _REFUNDED_BYTES)
+        if is_removed:  # The rest stays for an hour or so, and therefore keeps an eighth of its charge.
+            rest = _OBJECT_BYTES + sum([_size(key, row) for key, row in view.scan() if not _is_free(key)])
+            charge += large // 8 - (rest - min(cached, _FREE_REPLY_BYTES)) * 7 // 8
+            growth -= rest
+        else:
+            charge += large // 2
+    return charge, growth
+
+
+def _size(key: bytes, row: bytes | None) -> int:
+    return 0 if row is None else _ROW_BYTES + len(key) + len(row)
+
+
+def _is_free(key: bytes) -> bool:
+    """Return whether a row is never charged.  Such rows are small, and an object has only a few for each client."""
+    return key == MARK_KEY or key.startswith(HORIZONS)
+
+
+def _is_essential(views: Mapping[int, Overlay], charge: int) -> bool:
+    """Return whether an update is accepted at any level: it is small, and adds no objects and no rows on balance.
+
+    Rows whose keys start with NUL are left out.  They serve locks, leases and retries, and each object bounds them.
+    """
+    rows = 0
     for view in views.values():
         changes = view.settle()
         for at in range(0, len(changes), 3):
-            key, old, new = changes[at] or b"", changes[at + 1], changes[at + 2]
-            freed += 0 if old is None else _ROW_BYTES + len(key) + len(old)
-            added += 0 if new is None else _ROW_BYTES + len(key) + len(new)
-        if FINAL_KEY in view.writes:  # The rest stays for an hour or so, and therefore keeps an eighth of its charge.
-            removed += _OBJECT_BYTES + sum([_ROW_BYTES + len(key) + len(row) for key, row in view.scan()])
-    refund = freed - max(0, freed - _REFUNDED_BYTES) // 2 + min(removed, _REFUNDED_BYTES) * 7 // 8
-    return added - refund, added - freed - removed
+            if not (changes[at] or b"").startswith(b"\x00"):
+                rows += int(changes[at + 1] is None) - int(changes[at + 2] is None)
+    return rows <= 0 and charge <= _SMALL_BYTES * len(views) and not any(map(_is_new, views.values()))
+
+
+def _is_new(view: Overlay) -> bool:
+    return TYPE_KEY in view.writes or view.get(TYPE_KEY) is None
 
 
 class _Account:
-    """One client's bucket level at the wall-clock time ``at_ns``, and the net total that it has ever added."""
+    """One volume's bucket level at the wall-clock time ``at_ns``, and the net total that was ever added to it."""
 
-    __slots__ = ("at_ns", "level", "total", "uncharged")
+    __slots__ = ("allowance", "at_ns", "level", "total", "uncharged")
 
     def __init__(self, note: bytes) -> None:
-        stored = _ACCOUNT.unpack(note) if len(note) == _ACCOUNT.size else (0.0, 0, 0, 0.0)
+        stored = _ACCOUNT.unpack_from(note) if len(note) >= _ACCOUNT.size else (0.0, 0, 0, 0.0)
         self.level: float = stored[0]
         self.at_ns: int = stored[1]
         self.total: int = stored[2]
         self.uncharged: float = stored[3]
-        """Bytes that this replica has fetched from its peers for the client.  They drain like the level."""
+        """Bytes that this replica has fetched from its peers for the volume's clients.  They drain like the level."""
+        self.allowance = int.from_bytes(note[_ACCOUNT.size :], "big")
+        """The allowance at ``at_ns``, or 0 if it is unknown."""
 
 
 class GrowthLimit:
-    """The accounts of the confined clients at one replica.  They are stored with each checkpoint."""
+    """The accounts of the volumes at one replica.  They are stored with each checkpoint."""
 
     def __init__(self, store: StoreView, rights: Mapping[int, Rights]) -> None:
         self._store, self._rights = store, rights
         self._accounts: dict[int, _Account] = {}
         self._pending: dict[LogicalTimestamp, tuple[int, int, int]] = {}
-        """Map from a version to the refund that is due once it is established: (client, charge, growth)."""
+        """Map from a version to the refund that is due once it is established: (volume, charge, growth)."""
+        self.clients: Final[dict[int, list[int]]] = {}
+        """Map from a volume to the clients that are confined to it."""
         self.exhausted: Final[set[int]] = set()
-        """Clients that have used up their allowance."""
+        """Clients whose volumes have used up their allowance."""
         self.changed: Final[set[int]] = set()
         """Clients that have entered or left ``exhausted``.  The driver notifies them and empties this set."""
+        self._list_clients()
 
     def admits(
         self, client: int, record: Candidate, own: Sequence[ReplicaHistory], views: Mapping[int, Overlay], wall_ns: int
     ) -> bool:
-        """Charge for an update that is about to be accepted, or return False if the client is too far over its limit.
+        """Charge for a confined client's update, or return False if its volume is too far over the limit.
 
         A refund waits until another update builds on this one.  Otherwise a client could collect it again and again,
         by sending a removal to too few replicas for it to take effect.
         """
-        for version in record.lt_co:
-            refund = self._pending.pop(version, None)
-            if refund is not None:
-                self._charge(refund[0], refund[1], refund[2], wall_ns)
+        volume = self._rights[client].volume
+        if client not in self.clients.get(volume, []):
+            self._list_clients()
+        self._pay_refunds(record, wall_ns)
         charge, growth = cost_of(own, views)
-        if charge > 0 and self._drained(client, wall_ns).level > 2 * self._allowance(client):
+        is_over = self._drained(volume, wall_ns).level > 2 * self._allowance(volume)
+        if is_over and not _is_essential(views, charge):
             return False
-        self._charge(client, max(charge, 0), max(growth, 0), wall_ns)
-        if growth < 0:
-            self._pending[record.lt] = (client, min(charge, 0), growth)
+        self._charge(volume, max(charge, 0), max(growth, 0), wall_ns)
+        if min(charge, growth) < 0:
+            self._pending[record.lt] = (volume, min(charge, 0), min(growth, 0))
             if len(self._pending) > _PENDING_MAX:
                 del self._pending[next(iter(self._pending))]
         return True
+
+    def refund(self, record: Candidate, views: Mapping[int, Overlay], volumes: Mapping[int, int], wall_ns: int) -> None:
+        """Refund what an unconfined client's update frees.  ``volumes`` maps each of its objects to their volume.
+
+        This does not wait, since such a client could fill the disks anyway.
+        """
+        self._pay_refunds(record, wall_ns)
+        for volume in {volume for volume in volumes.values() if volume in self.clients}:
+            charge, growth = cost_of([], {obj: view for obj, view in views.items() if volumes[obj] == volume})
+            self._charge(volume, min(charge, 0), min(growth, 0), wall_ns)
 
     def fetched(self, asker: int, rows: int, size: int, wall_ns: int) -> None:
         """Withhold refunds for rows that a client's request made this replica fetch, and that were never charged here.
@@ -108,47 +174,77 @@ class GrowthLimit:
         Charging for them instead would stop a correct client whenever a spare server takes over its objects.
         """
         if rows and self._is_confined(asker):
-            for client, rights in self._rights.items():
-                if rights.volume == self._rights[asker].volume:
-                    self._drained(client, wall_ns).uncharged += size + rows * _ROW_BYTES
+            self._drained(self._rights[asker].volume, wall_ns).uncharged += size + rows * _ROW_BYTES
 
     def refresh(self, wall_ns: int) -> None:
         """Apply the time that has passed, and any change of rights or quotas."""
-        for client in {client for client, rights in self._rights.items() if rights.volume} | self.exhausted:
-            self._classify(client, self._drained(client, wall_ns))
+        self._list_clients()
+        for volume in self.clients:
+            self._drained(volume, wall_ns)
+        for client in {*self._rights, *self.exhausted}:
+            self._classify(client)
 
     def report(self) -> list[tuple[int, int, int, int]]:
-        """Return (client, bucket level, daily allowance, net total) in bytes for each confined client."""
-        accounts = [(client, self._accounts[client]) for client in sorted(self._accounts) if self._is_confined(client)]
-        return [(client, int(one.level), self._allowance(client), one.total) for client, one in accounts]
+        """Return each confined client with its volume's bucket level, daily allowance and net total, in bytes."""
+        accounts = [(client, self._account_of(client)) for client in sorted(self._rights)]
+        return [(client, int(one.level), one.allowance, one.total) for client, one in accounts if one is not None]
 
     def _is_confined(self, client: int) -> bool:
         return client in self._rights and self._rights[client].volume != 0
 
-    def _allowance(self, client: int) -> int:
-        return daily_allowance(self._rights[client].quota_bytes if client in self._rights else None)
+    def _account_of(self, client: int) -> _Account | None:
+        return self._accounts.get(self._rights[client].volume) if self._is_confined(client) else None
 
-    def _drained(self, client: int, wall_ns: int) -> _Account:
-        """Return a client's account as of now."""
-        account = self._accounts.get(client)
+    def _list_clients(self) -> None:
+        self.clients.clear()
+        for client in filter(self._is_confined, self._rights):
+            self.clients.setdefault(self._rights[client].volume, []).append(client)
+
+    def _allowance(self, volume: int) -> int:
+        """Return the allowance that follows from the largest quota among a volume's clients."""
+        quotas = [self._rights[client].quota_bytes for client in self.clients.get(volume, []) if client in self._rights]
+        return daily_allowance(max([quota for quota in quotas if quota is not None], default=None))
+
+    def _load(self, volume: int) -> _Account:
+        """Return a volume's stored account, or else the sum of those that an earlier release kept for its clients."""
+        account = _Account(self._store.note(_NOTE % volume))
+        for client in [] if account.allowance else self.clients.get(volume, []):
+            old = _Account(self._store.note(_CLIENT_NOTE % client))
+            account.level, account.total = account.level + old.level, account.total + old.total
+            account.at_ns, account.uncharged = max(account.at_ns, old.at_ns), max(account.uncharged, old.uncharged)
+        return account
+
+    def _drained(self, volume: int, wall_ns: int) -> _Account:
+        """Return a volume's account as of now."""
+        account, allowance = self._accounts.get(volume), self._allowance(volume)
         if account is None:
-            account = self._accounts[client] = _Account(self._store.note(_NOTE % client))
-        drained = max(0, wall_ns - account.at_ns) / _DAY_NS * self._allowance(client)
-        account.level, account.at_ns = max(0.0, account.level - drained), wall_ns
+            account = self._accounts[volume] = self._load(volume)
+        if not 0 < account.allowance <= allowance:
+            account.level = min(account.level, _LOWERED_LEVEL * allowance)
+        drained = max(0, wall_ns - account.at_ns) / _DAY_NS * allowance
+        account.level, account.at_ns, account.allowance = max(0.0, account.level - drained), wall_ns, allowance
         account.uncharged = max(0.0, account.uncharged - drained)
         return account
 
-    def _charge(self, client: int, charge: int, growth: int, wall_ns: int) -> None:
-        account = self._drained(client, wall_ns)
+    def _pay_refunds(self, record: Candidate, wall_ns: int) -> None:
+        for version in record.lt_co:
+            refund = self._pending.pop(version, None)
+            if refund is not None:
+                self._charge(refund[0], refund[1], refund[2], wall_ns)
+
+    def _charge(self, volume: int, charge: int, growth: int, wall_ns: int) -> None:
+        account = self._drained(volume, wall_ns)
         withheld = min(account.uncharged, float(max(0, -charge)))
         account.uncharged -= withheld
         account.level, account.total = max(0.0, account.level + charge + withheld), max(0, account.total + growth)
         note = _ACCOUNT.pack(account.level, wall_ns, account.total, account.uncharged)
-        self._store.set_note(_NOTE % client, note, can_wait=True)
-        self._classify(client, account)
+        self._store.set_note(_NOTE % volume, note + account.allowance.to_bytes(8, "big"), can_wait=True)
+        for client in self.clients.get(volume, []):
+            self._classify(client)
 
-    def _classify(self, client: int, account: _Account) -> None:
-        is_exhausted = self._is_confined(client) and account.level > self._allowance(client)
+    def _classify(self, client: int) -> None:
+        account = self._account_of(client)
+        is_exhausted = account is not None and account.level > account.allowance
         if is_exhausted != (client in self.exhausted):
             self.exhausted.symmetric_difference_update([client])
             self.changed.add(client)

@@ -38,6 +38,7 @@ from qunfs.protocol.model.history import (
 )
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import (
+    OVER_ALLOWANCE,
     QUEUE_UP,
     Adopt,
     AskTurns,
@@ -71,10 +72,10 @@ from qunfs.protocol.model.messages import (
     VouchReply,
     Watch,
 )
-from qunfs.protocol.model.operation import Code, MethodClass, Operation, Registry
+from qunfs.protocol.model.operation import VOID, Code, MethodClass, Operation, Registry
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
-from qunfs.protocol.model.protocol_numbers import QUEUES
+from qunfs.protocol.model.protocol_numbers import ALLOWANCE_REFUSALS, QUEUES
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 from qunfs.protocol.model.recent_cache import Recent
 from qunfs.protocol.replica.abandoned_record_limit import AbandonedRecordLimit
@@ -711,6 +712,9 @@ class Replica:
         volume = self._rights[origin.principal].volume
         if volume and leaves_volume(volume, operation, views, self._registry):
             return UpdateReply(Status.REFUSED, answer=b"this client is confined to a volume")
+        volume_of, volumes = self._registry.volume_of, {}
+        if self.growth.clients and not volume and volume_of is not None:  # A removal deletes the row that tells.
+            volumes = {obj: volume_of(obj, view) for obj, view in views.items()}
         run = run_update(method, operation, request.client, candidate.lt.time, views, self.limits, self._registry)
         if not run.effective:
             self.counters["answered"] += 1
@@ -719,7 +723,11 @@ class Replica:
         if not method.raw and not self._litter.admits(request, own, views, wall_ns):
             return UpdateReply(Status.BUSY)
         if volume and not self.growth.admits(origin.principal, candidate, own, views, wall_ns):
-            return UpdateReply(Status.BUSY)
+            if operation.method != VOID or len(views) > 1:  # A client must be able to cancel what was refused.
+                is_told = self.limits.protocol >= ALLOWANCE_REFUSALS
+                return UpdateReply(Status.BUSY, answer=OVER_ALLOWANCE if is_told else b"")
+        elif volumes:
+            self.growth.refund(candidate, views, volumes, wall_ns)
         if self._queue.fronts:
             self._queue.served(origin, candidate.objects, now, candidate.lt.time + 1)
         if self._watches.rows:

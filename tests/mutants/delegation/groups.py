@@ -3,6 +3,7 @@
 from qunfs.protocol.client import update_batching
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model import operation
+from qunfs.protocol.model.errors import NoRoom
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.replica import admission, duplicate_requests, execution
 from qunfs.protocol.replica.execution import Execution
@@ -90,7 +91,18 @@ def strangers_join_groups() -> None:
 @mutant("6: full disks stop only what grows", WHERE, f"{TESTS}::test_full_disks_stop_only_the_members_that_need_room")
 def full_disks_stop_whole_groups() -> None:
     """A removal fails beside a creation."""
-    returns(operation.Registry.grows, False, inside=update_batching._needing_no_room)
+
+    def fail_together(real, context, call, queued):
+        if len(call.members) == 1 and refusals:
+            raise refusals[0]
+        try:
+            return (yield from real(context, call, queued))
+        except NoRoom as error:
+            refusals.append(error)
+            raise
+
+    refusals = []
+    wrap(update_batching.update, fail_together, inside=update_batching.update_together)
 
 
 @mutant("a chain stops at a failure", WHERE, f"{TESTS}::test_a_chain_stops_at_a_failure")

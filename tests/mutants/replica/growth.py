@@ -1,7 +1,8 @@
 """Broken limits on the metadata that confined clients add."""
 
 from qunfs.delegation import caching_client
-from qunfs.protocol.replica import growth_limit
+from qunfs.protocol.client import update
+from qunfs.protocol.replica import growth_limit, state_machine
 from qunfs.protocol.replica.growth_limit import GrowthLimit
 from qunfs.protocol.replica.state_machine import Replica
 from tests.mutants.mutant import mutant
@@ -41,7 +42,7 @@ def growth_is_announced_to_all() -> None:
 @mutant(
     "BUSY above two allowances",
     WHERE,
-    f"{TESTS}::test_above_two_allowances_only_updates_that_cost_nothing_are_accepted",
+    f"{TESTS}::test_above_two_allowances_only_essential_updates_are_accepted",
 )
 def growth_is_never_refused() -> None:
     """A client that ignores the notice fills the disk."""
@@ -51,7 +52,7 @@ def growth_is_never_refused() -> None:
 @mutant(
     "BUSY only above two allowances",
     WHERE,
-    f"{TESTS}::test_above_two_allowances_only_updates_that_cost_nothing_are_accepted",
+    f"{TESTS}::test_above_two_allowances_only_essential_updates_are_accepted",
 )
 def growth_has_no_reserve() -> None:
     """Queued updates are refused as soon as the notice is sent."""
@@ -134,3 +135,83 @@ def quotas_limit_everyones_growth() -> None:
 def large_updates_are_queued_in_volumes() -> None:
     """A full queue exceeds the second allowance."""
     returns(caching_client._is_large_in_volume, False)
+
+
+@mutant("the first replies are free", WHERE, f"{TESTS}::test_changes_that_add_nothing_cost_nothing")
+def all_replies_are_charged() -> None:
+    """``chmod -R`` uses up the allowance."""
+    growth_limit._FREE_REPLY_BYTES = 0
+
+
+@mutant("a delegation is free", WHERE, f"{TESTS}::test_changes_that_add_nothing_cost_nothing")
+def delegations_are_charged() -> None:
+    """A mount with a lease pays for each object that it changes."""
+    returns(growth_limit._is_free, False)
+
+
+@mutant("only the first replies are free", WHERE, f"{TESTS}::test_new_sessions_fill_an_object_only_so_far")
+def all_replies_are_free() -> None:
+    """New sessions fill each object at no cost."""
+    growth_limit._FREE_REPLY_BYTES = 1 << 30
+
+
+@mutant("essential updates pass", WHERE, f"{TESTS}::test_removals_and_cancellations_are_accepted_at_any_level")
+def costly_removals_are_refused() -> None:
+    """A removal over NFS is refused for its receipt."""
+    replace(growth_limit._is_essential, lambda views, charge: charge <= 0)
+
+
+@mutant("essential updates are small", WHERE, f"{TESTS}::test_above_two_allowances_only_essential_updates_are_accepted")
+def large_updates_are_essential() -> None:
+    """Large rows can be rewritten at any level."""
+    wrap(growth_limit._is_essential, lambda real, views, charge: real(views, 0))
+
+
+@mutant("they use no new id", WHERE, f"{TESTS}::test_above_two_allowances_only_essential_updates_are_accepted")
+def new_ids_are_essential() -> None:
+    """Lease objects can be created at any level."""
+    returns(growth_limit._is_new, False)
+
+
+@mutant("no-ops pass", WHERE, f"{TESTS}::test_removals_and_cancellations_are_accepted_at_any_level")
+def cancellations_are_refused() -> None:
+    """A refused update of a new object can never be cancelled."""
+    state_machine.VOID = ""
+
+
+@mutant(
+    "a lowered allowance cuts the level", WHERE, f"{TESTS}::test_a_lowered_allowance_leaves_room_for_queued_updates"
+)
+def levels_outlast_their_allowance() -> None:
+    """A write-back queue is stuck for weeks."""
+    growth_limit._LOWERED_LEVEL = 1e9
+
+
+@mutant("an admin's removals count", WHERE, f"{TESTS}::test_an_admins_removal_is_refunded_to_the_volume")
+def only_confined_clients_earn_refunds() -> None:
+    """A volume that an admin has emptied stays full."""
+    returns(GrowthLimit.refund, None)
+
+
+@mutant("clients share the account", WHERE, f"{TESTS}::test_the_clients_of_a_volume_share_its_account")
+def a_second_client_has_no_account() -> None:
+    """Only one of a volume's clients hears that it is full."""
+    wrap(GrowthLimit._account_of, lambda real, limit, client: real(limit, client) if client == 3 else None)
+
+
+@mutant("earlier accounts count", WHERE, f"{TESTS}::test_the_accounts_of_an_earlier_release_are_added_up")
+def an_upgrade_empties_the_bucket() -> None:
+    """The clients' stored accounts are ignored."""
+    growth_limit._CLIENT_NOTE = b"none %d"
+
+
+@mutant("a refusal ends the update", WHERE, f"{TESTS}::test_a_refused_update_ends_with_its_true_outcome")
+def refused_updates_are_retried() -> None:
+    """An append waits until the bucket has drained."""
+    returns(update._exceeds_allowance, False)
+
+
+@mutant("one liar ends no update", WHERE, f"{TESTS}::test_one_refusal_ends_an_update_if_no_quorum_is_left")
+def one_refusal_ends_an_update() -> None:
+    """A liar makes removals fail."""
+    replace(update._exceeds_allowance, lambda context, phase: bool(phase.update_replies()))

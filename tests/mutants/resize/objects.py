@@ -171,7 +171,7 @@ def _leave_out(prefix: bytes) -> None:
 @mutant("the duplicate cache is copied", COPYING, f"{TESTS}an_update_whose_replies_were_lost_gets_its_first_answer")
 def remembered_answers_are_not_copied() -> None:
     """An update that was under way at the seal runs twice."""
-    _leave_out(duplicate_requests._ENTRIES)
+    _leave_out(duplicate_requests.ENTRIES)
 
 
 @mutant("marks are copied", COPYING, f"{TESTS}marks_and_claims_arrive")
