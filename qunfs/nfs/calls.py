@@ -4,7 +4,7 @@ That client is called the *core* in this package.
 """
 
 import copy
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any, Final, Self
 
 from msgpack import unpackb
@@ -176,6 +176,8 @@ class Procedures:
         """Function that returns whether other clients keep changing an object."""
         self.round_trip_s: Callable[[], float] = getattr(core, "fastest_query_s", lambda: 0.0)
         """Function that returns the round-trip time to the replicas, in seconds."""
+        self._file_allowance: Callable[[], Awaitable[tuple[int, int] | None]] | None
+        self._file_allowance = getattr(core, "file_allowance", None)
         self._is_queued: Callable[[int], bool] = getattr(core, "is_queued", lambda _: False)
         """Function that returns whether an update of an object is in the write-back queue.
 

@@ -238,6 +238,7 @@ def test_the_growth_limit_stops_one_client_until_it_removes_files_or_gets_more(s
         eventually(lambda: can_grow(own))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "options"), [("lowered", ()), ("lowered-queued", ("-o", "writeback"))])
 def test_a_lowered_quota_leaves_reading_removing_and_truncating(site, name, options):
     inside = site.add(name)
