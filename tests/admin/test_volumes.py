@@ -263,6 +263,32 @@ def test_a_lowered_quota_leaves_reading_removing_and_truncating(site, name, opti
 
 
 @local_only
+def test_an_export_shows_its_allowance_and_removes_beyond_it(site):
+    site.add("exported")
+    site.quota("exported", "1M")
+    with site.mounted("exported") as own:
+        assert not all(can_grow(own) for _ in range(100))
+        names = [os.fsencode(path.name) for path in own.iterdir()]
+
+    async def empty(port):
+        with trio.socket.socket() as sock:
+            await sock.connect(("127.0.0.1", port))
+            link = Link(sock, Caller(None))
+            top = ok(await link.call("mnt", b"/")).handle
+            before = ok(await link.call("fsstat", top))
+            for name in names:
+                ok(await link.call("remove", top, name))
+            return before, ok(await link.call("fsstat", top))
+
+    export = "/ localhost(rw,no_root_squash,insecure)"
+    with site.nfs("--listen", "127.0.0.1:0", "--client", "exported", "--export", export) as server:
+        before, after = trio.run(empty, int(re.search(r"port=(\d+)", server.mount_command())[1]))
+        assert server.end() == 0
+    assert before.ffiles < 10
+    assert 0.8 * after.tfiles < after.ffiles < after.tfiles < 9000
+
+
+@local_only
 def test_df_counts_new_files_but_no_changes_of_mode(site):
     site.add("counted")
     site.quota("counted", "64M")
