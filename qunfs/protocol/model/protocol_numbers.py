@@ -22,6 +22,8 @@ QUEUES: Final = 15
 """The protocol that added the queue for contended objects."""
 VOLUME_CHARGES: Final = 15
 """The protocol from which gc tells the block servers in which volume each block is used."""
+ALLOWANCE_REFUSALS: Final = 15
+"""The protocol from which a BUSY reply says if the growth limit is its reason."""
 PROTOCOL: Final = 15
 """The newest protocol that this release supports."""
 OLDEST: Final = FIRST
