@@ -259,14 +259,13 @@ class Site:
             path = path.rename(path.with_suffix(".old"))
         path.unlink()
 
-    def follow(self, advice, names, path):
-        """Run the printed commands about clients.  ``names(PATH)`` returns the clients that the advice is meant for."""
-        for line in advice.splitlines():
-            found = re.findall(r"qunfs (client (?:remove \S+ [\w-]+|add \S+ [\w-]+ --volume [^\s,;]+))", line)
-            commands = [shlex.split(text.replace("/PATH", f"/{path}")) for text in found]
-            for name in names(PurePath(commands[-1][-1][1:])) if commands and "NAME" in commands[-1] else [None]:
-                for words in commands:
-                    command(*[{"DIR": self.c, "NAME": name}.get(word, word) for word in words])
+    def follow(self, output, old):
+        """Run the commands that a restore prints for the clients of the volumes in the snapshot's tree ``old``."""
+        volumes = {name: int(row["volume"]) for name, row in self.clients().items()}
+        for advice, path in re.findall(r"(qunfs client .* --volume /(\S+))", output):
+            for name in [name for name, volume in volumes.items() if volume == old[PurePath(path)].obj]:
+                for line in advice.split("&&"):
+                    command(*[{"DIR": self.c, "NAME": name}.get(word, word) for word in shlex.split(line)[1:]])
 
     # ---- actions of the clients
 
@@ -321,8 +320,7 @@ class Site:
             self.add_clients(party, path)
         else:
             for name in [name for name, (owner, _) in CLIENTS.items() if owner == party]:
-                _, advice = command("status", self.c, "--check", "--client", name, codes=(1,))
-                self.follow(advice, lambda _, name=name: [name], path)
+                command("client", "add", self.c, name, "--volume", f"/{path}")
         self.tops[party] = (self.whole / path).stat().st_ino
         if party in CONFINED:
             self.mount(party, self.tops[party])
@@ -386,8 +384,7 @@ class Site:
         if flag != "--overwrite":
             lost = marks_in(one.data for one in before.values()) - marks_in(one.data for one in after.values())
             assert not lost, "a restore has destroyed live files"
-        volumes = {name: int(row["volume"]) for name, row in self.clients().items()}
-        self.follow(output, lambda path: [name for name in volumes if volumes[name] == old[path].obj], None)
+        self.follow(output, old)
 
     restore_to = restore
 
