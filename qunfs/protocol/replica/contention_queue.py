@@ -98,7 +98,8 @@ class ContentionQueue(Generic[_Origin]):
             waiter.passed = old.passed if old.number == waiter.number else 0
             waiter.time = old.time
             self._drop(old, [obj for obj in old.objects if obj not in waiter.objects])
-        waiter.hold_s = min(waiter.request.hold_ms / 1000, left_s)
+        # A time too short for an update would be wasted too, so a busy client would never get out of debt.
+        waiter.hold_s = min(waiter.request.hold_ms / 1000, max(left_s, LIMITED_HOLD_MAX_S))
         self._places[waiter.client] += len(waiter.objects)
         self._waiters.append(waiter)
         self._by_origin.setdefault(waiter.origin, []).append(waiter)

@@ -66,6 +66,19 @@ def test_a_client_that_wastes_its_time_at_the_front_gets_a_tenth():
     assert 200 <= held <= 200 + 51  # A tenth of 20 s, and 0.5 s at first.
 
 
+def test_a_client_that_has_wasted_its_time_gets_enough_for_an_update_or_no_place():
+    site = Site()
+    site.join(ONE, 0)
+    site.after(0.51)
+    assert site.join(ONE, 0) == [(ONE, b"")]
+    site.after(0.2)
+    for _ in range(3):
+        assert site.join(ONE, 0) == [(ONE, b"0")]
+        site.after(0.1)
+        assert A in site.replica._queue.fronts
+        site.update(ONE)
+
+
 def test_time_at_the_front_that_ends_with_an_update_is_not_wasted():
     site = Site()
     for _ in range(3):
