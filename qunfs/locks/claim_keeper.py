@@ -69,7 +69,7 @@ class _Job:
 
 
 def _only_took_offer(old: Claim, new: Claim) -> bool:
-    """Return whether all ranges of ``new`` have been reserved ever since ``old``.  Only a recall ends an offer."""
+    """Return whether all ranges of ``new`` have been reserved ever since ``old``, the claim one update earlier."""
     return new.asked == old.asked and all(covers((*old.held, *old.offered), span) for span in new.held)
 
 
@@ -100,6 +100,8 @@ class ClaimKeeper:
         """Claimed ranges that were already granted locally.  Once unlocked, they must be claimed anew."""
         self._is_alone = self._is_greedy = False
         self._must_withdraw = self._spares_file = False
+        self._is_in_doubt = False
+        """True if the last operation got no reply, so that it may have changed the claim."""
         self._discards = 0
         """Number of pending requests to discard uncommitted writes."""
         self._reliance = ClaimValidity(shared.bell, self._runtime.now())
@@ -416,6 +418,7 @@ class ClaimKeeper:
         """Send the ranges now held and wanted to the replicas.  This also answers all recalls seen so far."""
         self._is_alone = False
         old, held, shared = self.claim, self._to_hold(), self._shared
+        is_sure = not self._is_in_doubt
         if old is not None and self._must_settle(old, held) and not await self._settle(held):
             return
         wanted, queued = self._to_want(), distinct(one.lock.span for one in self.table.requests if one.waits)
@@ -429,7 +432,7 @@ class ClaimKeeper:
         keeps_all = old is not None and all(covers(held, span) for span in old.held)
         publishing = self._claims.publish(self.obj, claim, self._who, old is None, self._is_greedy, keeps_all=keeps_all)
         # Nobody else can lock an offered range, so the file is refreshed while the offer is being accepted.
-        early = (old, self._start_refresh()) if old is not None and old.offered else None
+        early = (old, self._start_refresh()) if old is not None and old.offered and is_sure else None
         view = await self._send_and_grant(publishing, claim, early)
         if old is not None and not keeps_all:
             self._pacing.released(self._runtime.now().monotonic)
@@ -552,7 +555,9 @@ class ClaimKeeper:
         If this mount's own claim has disappeared without being released, its locks are lost.
         """
         sent, rings, who = self._runtime.now(), self._reliance.rings, self._who
+        self._is_in_doubt = True
         view = await operation
+        self._is_in_doubt = False
         self._pacing.timed(self._runtime.now().monotonic - sent.monotonic)
         self._accepted_credentials = who
         self._shared.bell.vouch(who)

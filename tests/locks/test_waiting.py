@@ -16,6 +16,7 @@ from qunfs.locks.recall_mailbox import RELY_S
 from qunfs.locks.recall_tracker import ASK_AGAIN_S, OFFER_S, SILENCE_S
 from qunfs.objects import REGISTRY
 from qunfs.objects.locks import ASK, CLIENT_CLAIMS_MAX, HEAR, LOOK, PUBLISH, REVOKE
+from qunfs.protocol.model.errors import OutcomeUnknown
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.vfs.lock_coherence import TrioRuntime
 from tests.locks.lockers import TRIP_S, Link, claims_on, fails, lock
@@ -169,6 +170,46 @@ async def test_a_waiter_refreshes_as_it_accepts_an_offer_and_again_if_that_was_w
     holder.locker.unlock(lock(obj))
     assert await request.outcome() is None
     assert events == ["refresh", "accept", *["refresh"] * is_late]
+
+
+async def test_an_offer_that_an_unanswered_update_may_have_declined_is_not_trusted(site, clock):
+    holder, slow = site(), site()
+    obj, events = await holder.create(), []
+    first, second = lock(obj, 1, 0, 10), lock(obj, 2, 20, 30)
+    assert await holder.take(first)
+    assert await holder.take(second)
+    offered, waiting = [slow.locker.request(one, ALICE, wait=True) for one in (first, second)]
+    await trio.sleep(1)
+    query, update = slow.link.query, slow.link.update
+
+    async def give_up(*calls):
+        answers = await query(*calls)
+        if calls[0].method == LOOK and not offered.is_done and any(one.offered for one in await claims_on(holder, obj)):
+            slow.locker.cancel(offered)
+        return answers
+
+    async def decline(call):
+        slow.link.update = ask_again
+        await update(call)
+        raise OutcomeUnknown
+
+    async def ask_again(call):
+        slow.link.update = update
+        await trio.sleep(0.1)
+        events.append("unlock")
+        holder.locker.unlock(first)
+        await trio.sleep(0.1)
+        return await update(call)
+
+    async def refresh(_):
+        events.append("refresh")
+
+    slow.link.query, slow.link.update, slow.locks.refresh = give_up, decline, refresh
+    holder.locker.unlock(first)
+    await fails(waiting.outcome(), errno.ENOLCK)
+    assert await holder.take(first)
+    assert await slow.take(first, wait=True)
+    assert events[-2:] == ["unlock", "refresh"]
 
 
 @pytest.mark.usefixtures("_hints")
