@@ -127,7 +127,7 @@ class ContentionQueue(Generic[_Origin]):
         for obj in objects:
             if obj in self.fronts and self.fronts[obj] in own:
                 self._count_passing(obj, self.fronts[obj])
-        self._remove(own, now, ticket, is_earned=ticket > 0)
+        self._remove(own, now, ticket, is_served=True)
 
     def _count_passing(self, obj: int, served: Waiter[_Origin]) -> None:
         """Count an update for the waiters that it has held up.  Nothing else may count, as clients excuse the delay."""
@@ -149,14 +149,15 @@ class ContentionQueue(Generic[_Origin]):
         overdue = [one for obj, one in self.fronts.items() if self._held_s.get((obj, one.client), 0.0) > one.hold_s]
         self._remove(list(dict.fromkeys(overdue)), now)
 
-    def _remove(self, waiters: list[Waiter[_Origin]], now: float, ticket: int = 0, is_earned: bool = False) -> None:
+    def _remove(self, waiters: list[Waiter[_Origin]], now: float, ticket: int = 0, is_served: bool = False) -> None:
         if waiters:
             self._charge(now)
             for waiter in waiters:
-                self._drop(waiter, waiter.objects, ticket, is_earned)
+                self._drop(waiter, waiter.objects, ticket, is_served)
             self._call()
 
-    def _drop(self, waiter: Waiter[_Origin], objects: Iterable[int], ticket: int = 0, is_earned: bool = False) -> None:
+    def _drop(self, waiter: Waiter[_Origin], objects: Iterable[int], ticket: int = 0, is_served: bool = False) -> None:
+        is_earned = is_served and ticket > 0
         self._waiters.remove(waiter)
         self._by_origin[waiter.origin].remove(waiter)
         if not self._by_origin[waiter.origin]:
@@ -164,7 +165,7 @@ class ContentionQueue(Generic[_Origin]):
         self._places[waiter.client] -= len(waiter.objects)
         for obj in objects:
             if (obj, waiter.client) in self._held_s and (is_earned or self._was_last_called(waiter, obj)):
-                if not is_earned:
+                if not is_served:
                     self._note_waste((obj, waiter.client))
                 del self._held_s[obj, waiter.client], self._last_called[obj, waiter.client]
                 self._send_back(waiter.client, obj, ticket if is_earned else max(ticket, _after(waiter)))

@@ -244,3 +244,13 @@ def new_holders_are_recalled() -> None:
 def early_refreshes_always_count() -> None:
     """A slow waiter misses what the holder before it has written."""
     returns(claim_keeper._only_took_offer, True)
+
+
+@mutant(
+    "4: an offer may have been declined",
+    WHERE,
+    f"{TESTS}::test_an_offer_that_an_unanswered_update_may_have_declined_is_not_trusted",
+)
+def offers_outlive_lost_replies() -> None:
+    """A waiter refreshes the file while another mount holds the lock."""
+    ClaimKeeper._is_in_doubt = property(lambda _: False, lambda *_: None)

@@ -176,3 +176,19 @@ def old_clusters_have_a_queue() -> None:
 def wasted_time_is_free() -> None:
     """A read-only client holds the front for most of the time, until somebody asks for turns."""
     returns(ContentionQueue._note_waste, None)
+
+
+@_rule("a place is long enough", "test_a_client_that_has_wasted_its_time_gets_enough_for_an_update_or_no_place")
+def places_shrink_to_nothing() -> None:
+    """A busy client never gets out of debt."""
+    contention_queue.LIMITED_HOLD_MAX_S = 0.0
+
+
+@_rule("any update ends waste", "test_neither_is_time_that_ends_with_an_update_that_changes_nothing")
+def refusals_are_waste() -> None:
+    """Mounts that share keys, and compete to create one name, lose their places."""
+
+    def remove(real, self, waiters, now, ticket=0, is_served=False):
+        real(self, waiters, now, ticket, is_served and ticket > 0)
+
+    wrap(ContentionQueue._remove, remove)

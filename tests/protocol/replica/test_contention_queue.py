@@ -88,6 +88,16 @@ def test_time_at_the_front_that_ends_with_an_update_is_not_wasted():
         site.update(ONE)
 
 
+def test_neither_is_time_that_ends_with_an_update_that_changes_nothing():
+    """Such as a create of a name that exists."""
+    site = Site()
+    for _ in range(3):
+        assert site.join(ONE, 0) == [(ONE, b"0")]
+        site.after(0.4)
+        assert A in site.replica._queue.fronts
+        site.replica._queue.served(ONE, (A,), site.now)
+
+
 def test_the_lot_breaks_ties():
     site = Site()
     site.join(ONE, 5, lot=2)
