@@ -39,6 +39,8 @@ _FASTEST_KEPT_S: Final = 600.0
 _WARN_EVERY_S: Final = 60.0
 _FILE_BYTES: Final = 500
 """Approximate allowance that a file with a short name takes."""
+_FILES_KEPT_S: Final = 1.0
+_FILES_RETRY_S: Final = 10.0
 
 
 class QuClient(ClientNetworkDriver[Client]):
@@ -62,7 +64,9 @@ class QuClient(ClientNetworkDriver[Client]):
         self.on_waited: Callable[[str, float], None] | None = None
         """Called with the kind and duration of each operation sent to the replicas.  It costs less than an observer."""
         self._fastest_s, self._fastest_until = 0.0, 0.0
-        self._next_warning = 0.0
+        self._next_warning = self._files_until = 0.0
+        self._files: tuple[int, int] | None = None
+        self._files_updates: int | None = None
         self._greeted = [OLDEST] * cluster.n
         """The protocol version that each server announced when it last connected.  Our cluster.toml may be newer."""
         self._use_limits()
@@ -210,24 +214,39 @@ class QuClient(ClientNetworkDriver[Client]):
         return {**reply.values, "clock_ahead_s": (wall_ns - (asked + WALL.now()) / 2) / 1e9}
 
     async def file_allowance(self) -> tuple[int, int] | None:
-        """Return about how many files the volume's allowance permits, in all and from now on, or None if unknown."""
+        """Return about how many files the volume's allowance permits, in all and from now on, or None if unknown.
+
+        The answer is cached briefly, until this client's next update.  Without a quorum, the last one is returned.
+        """
+        updates = self._client.counters.get("updates", 0)
+        if not self.volume or (trio.current_time() < self._files_until and self._files_updates in (updates, None)):
+            return self._files
         levels: list[tuple[int, int]] = []
         allowances: list[tuple[int, int]] = []
+        replied: list[int] = []
 
         async def ask(server: int) -> None:
-            rows = (await self.server_status(server) or {}).get("growth")
+            if (status := await self.server_status(server)) is None:
+                return
+            rows = status.get("growth")
             for row in rows if isinstance(rows, tuple | list) else ():
                 if isinstance(row, tuple | list) and [*map(type, row)] == [int] * 4 and row[0] == self.index:
                     levels.append((max(0, row[1]), 1 << server))
                     allowances.append((row[2], 1 << server))
-            if self._cluster.quorums.contains_quorum(sum({mask for _, mask in levels})):
+            replied.append(server)
+            if self._cluster.quorums.contains_quorum(mask_of(replied)):
                 nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
-            for server in range(self._cluster.n if self.volume else 0):
+            for server in range(self._cluster.n):
                 nursery.start_soon(ask, server)
         level, allowance = (credible(self._cluster.quorums, told) for told in (levels, allowances))
-        return (allowance // _FILE_BYTES, max(0, allowance - level) // _FILE_BYTES) if allowance > 0 else None
+        if allowance > 0:
+            self._files = allowance // _FILE_BYTES, max(0, allowance - level) // _FILE_BYTES
+        has_quorum = nursery.cancel_scope.cancel_called
+        self._files_until = trio.current_time() + (_FILES_KEPT_S if has_quorum else _FILES_RETRY_S)
+        self._files_updates = updates if has_quorum else None
+        return self._files
 
     async def ask(self, server: int, question: Question, timeout_s: float) -> Reply | None:
         """Send a request to one server and return its reply, which may be a lie, or None after the timeout."""
