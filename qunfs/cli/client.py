@@ -270,8 +270,9 @@ def quota(
     require_newest(directory)
     cluster = config_updates.set_quota(directory, name, limit)
     effects = [f"store {'any amount' if limit is None else f'{limit:,} bytes'}"] if cluster.replicates_contents else []
-    if cluster.client(name).volume:
-        effects.append(f"add {daily_allowance(limit):,} bytes of metadata a day")
+    if volume := cluster.client(name).volume:
+        quotas = [one.quota_bytes for one in cluster.clients if one.volume == volume and one.quota_bytes is not None]
+        effects.append(f"add {daily_allowance(max(quotas, default=None)):,} bytes of metadata a day to its volume")
     _apply_change(cluster, f"client {name} may {' and '.join(effects)}")
 
 

@@ -178,6 +178,8 @@ def _mount_state(cluster: Cluster, record: MountRecord, waiting: str | None) -> 
         return "waits:"
     if record.statistics.get(mounts.EXPIRED):
         return "has lost its snapshot"
+    if record.statistics.get(mounts.VOLUME_CHANGED):
+        return "fails, because its client has another volume now: restart it"
     if waiting is not None:
         return "would wait, too"
     unreached = set(record.unreached)

@@ -134,7 +134,7 @@ async def _keep_local_record(
     blocks: "BlockClient | None",
     on_record: Callable[[mounts.MountRecord], None],
 ) -> None:
-    shown, recorded, share_at = None, True, 0.0
+    shown, recorded, share_at, volume = None, True, 0.0, core.volume
     versions, logged = ConfigVersionTracker(core), set[tuple[int, Ground, bool]]()
     while True:
         findings = await versions.judged(core.findings())
@@ -142,6 +142,8 @@ async def _keep_local_record(
         waiting, statistics = core.waiting(), core.statistics()
         if blocks is not None:
             waiting, statistics = waiting or blocks.waiting(), {**blocks.statistics(), **statistics}
+        if core.volume != volume:
+            statistics[mounts.VOLUME_CHANGED] = 1
         _log_suspects(findings, logged)
         suspects = list(map(as_suspect, findings))
         record = own()

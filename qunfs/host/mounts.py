@@ -32,6 +32,8 @@ REFUSED: Final = "updates refused"
 """The name of a mount's counter of acknowledged updates that the replicas refused."""
 EXPIRED: Final = "snapshot expired"
 """The name of a counter that is 1 if a mount's snapshot has expired or was dropped."""
+VOLUME_CHANGED: Final = "volume changed"
+"""The name of a counter that is 1 if a mount's client has been confined to another volume."""
 _PATHS: Final = ("mountpoint", "contents", "log")
 """Record fields that are paths.  Their bytes are stored as UTF-8, since the reader may have another locale."""
 

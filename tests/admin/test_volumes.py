@@ -19,7 +19,7 @@ from qunfs.driver.registers import open_registers
 from qunfs.health.codes import Code
 from qunfs.health.problems import problems
 from qunfs.health.view import advice_for
-from qunfs.host import processes
+from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.upkeep import job_records, notices
 from qunfs.upkeep.schedule import JobRecord
@@ -160,6 +160,8 @@ def test_an_existing_client_gets_another_volume_and_keeps_the_rest(site):
         assert here("client", "add", site.c, "kim", "--volume", "/kim", "--rights", "rw")[0] == 0
         with pytest.raises(PermissionError):
             (own / "late").touch()
+        eventually(lambda: any(one.statistics.get(mounts.VOLUME_CHANGED) for one in mounts.records(site.cluster)))
+        assert "another volume" in " ".join(here("status", site.c)[1].split())
     assert "mount again" in site.logs("kim")
     assert cluster.load(site.c).client("kim") == replace(before, volume=(site.whole / "kim").stat().st_ino)
     with site.mounted("kim") as own:
@@ -351,6 +353,14 @@ def test_an_export_shows_its_allowance_and_removes_beyond_it(site):
         assert server.end() == 0
     assert before.ffiles < 10
     assert 0.8 * after.tfiles < after.ffiles < after.tfiles < 9000
+
+
+@local_only
+def test_a_quota_reports_the_allowance_of_the_whole_volume(site):
+    site.add("first")
+    site.quota("first", "1G")
+    assert here("client", "add", site.c, "second", "--volume", "/teams/first")[0] == 0
+    assert f"{64 * MIB:,}" in "".join(here("client", "quota", site.c, "second", "--size", "1M")[1:])
 
 
 @local_only
