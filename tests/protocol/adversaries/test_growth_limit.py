@@ -333,3 +333,18 @@ def test_a_removal_does_not_fail_with_the_group_that_it_is_in():
     assert isinstance(confined.end(refused).error, NoRoom)
     assert confined.reply(removed).ok
     assert confined.client.counters["groups"] == 1
+
+
+def test_a_queue_beyond_two_allowances_gives_errors_until_it_can_be_sent():
+    stage, holder = confined_with_file(Mode.ASYNC)
+    for _ in range(10):  # This earns a delegation.
+        assert holder.do(calls.chmod(calls.FILE, 0o666)).ok
+        stage.wait(0.1)
+    holder.flush()
+    assert holder.begin(calls.setxattr(calls.FILE, b"queued")) in holder.completions
+    set_levels(stage, 3)
+    assert isinstance(holder.end(holder.begin(calls.setxattr(calls.FILE, bytes(LARGE)))).error, NoRoom)
+    stage.rights[CLIENT] = replace(stage.rights[CLIENT], quota_bytes=1 << 30)
+    holder.flush()
+    assert not holder.client.backlog.entries
+    assert holder.client.sender.refused == 0
