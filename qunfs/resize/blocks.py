@@ -7,7 +7,7 @@ includes blocks that no file refers to yet, and blocks that only a dump refers t
 import errno
 import sqlite3
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -51,7 +51,7 @@ class _NewServerGroup(BlockServerGroup):
     """The new block servers.  Errors say "new" to distinguish them from the servers in use."""
 
     def require_enough(self) -> None:
-        if len(self.left_out) > self.quorums.t:
+        if len(self.excluded) > self.quorums.t:
             raise LocalError(f"too few new block servers can store the blocks ({self.reasons()})")
 
 
@@ -67,7 +67,7 @@ class BlockMover:
         self._db = sqlite3.connect("")
         self._db.executescript(_SCHEMA)
         self.listener: Final = ChangeFeedReader(old.quorums, self._take_listed)
-        self._entered: set[CatalogEntry] = set()
+        self._entered: defaultdict[int, set[CatalogEntry]] = defaultdict(set)
         self._began_ns: dict[int, int] = {}
         self._unread: dict[int, str] = {}
         """Map from each failed old server to its error.  Such a server may have held the last copy of a block."""
@@ -134,7 +134,7 @@ class BlockMover:
         The first pass of a run checks every block, so it first clears the server's record of losses from before the
         run.
         """
-        if is_first:
+        if is_first and server in self._began_ns:
             await self._new.blocks.scrubbed(server, self._began_ns[server])
         if (await self._new.blocks.condition(server)).losses:
             raise OSError("it has lost blocks that were copied to it")
@@ -150,7 +150,7 @@ class BlockMover:
         found = await new.claims(list(reports))
         promises = {one.name: self._believed(reports[one.name], len(one.servers) <= new.quorums.b) for one in found}
         while True:
-            failed = len(new.left_out)
+            failed = new.exclusions
             lacking = [copies for copies in found if copies.name not in gone and self._recipients(copies)]
             for start in range(0, len(lacking), READ_TOGETHER):
                 await pace.step()
@@ -163,7 +163,7 @@ class BlockMover:
                 )
                 new.require_enough()
             found = await self._carry({name: promise for name, promise in promises.items() if name not in gone})
-            if failed == len(new.left_out):
+            if failed == new.exclusions:
                 break
         if any(len(copies.servers) <= new.quorums.t for copies in found):
             raise LocalError("the new block servers lack blocks that they have just accepted: see their logs")
@@ -171,9 +171,9 @@ class BlockMover:
 
     def _recipients(self, copies: BlockCopies) -> list[int]:
         """Return the new servers that should receive a copy of a block."""
-        quorums, left_out = self._new.quorums, self._new.left_out.keys()
-        able = [server for server in placing.preference(copies.name, quorums.n) if server not in left_out]
-        lacking = placing.copies(quorums) - len(copies.servers - left_out)
+        quorums, excluded = self._new.quorums, self._new.excluded
+        able = [server for server in placing.preference(copies.name, quorums.n) if server not in excluded]
+        lacking = placing.copies(quorums) - len(copies.servers - excluded)
         return [server for server in able if server not in copies.servers][: max(0, lacking)]
 
     async def _put(self, blocks: Mapping[bytes, bytes], takers: Mapping[bytes, list[int]], server: int) -> None:
@@ -240,11 +240,11 @@ class BlockMover:
 
     async def _copy_catalog(self, old: BlockServerGroup) -> None:
         """Copy the snapshot catalog to the new servers, with each snapshot's clients, time and expiry date."""
-        listings = [one for one in await Catalog(old, self._seal).listings() if one not in self._entered]
+        listings = await Catalog(old, self._seal).listings()
         own = old.blocks.cluster.client().index
 
         async def enter(server: int) -> None:
-            for one in listings:
+            for one in [one for one in listings if one not in self._entered[server]]:
                 for taker in one.takers or [own]:
                     row = CatalogRow(one.name, taker, not one.takers, one.at_ns, one.until_ns)
                     if not await self._new.blocks.carry_row(server, row):
@@ -252,10 +252,10 @@ class BlockMover:
                             f"its catalog has no space for snapshot {one.name.hex()[:ID_DIGITS]}: "
                             "cancel the resize, and drop forged snapshots"
                         )
+                self._entered[server].add(one)
 
         await self._new.each(enter, allowed_s=_DISK_S)
         self._new.require_enough()
-        self._entered.update(listings)
 
 
 async def _get(old: BlockClient, names: Sequence[bytes]) -> dict[bytes, bytes]:

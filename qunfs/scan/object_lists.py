@@ -209,7 +209,12 @@ class Census:
         streams = [_ObjectListReader(self._replicas, server) for server in range(self._quorums.n)]
         end = count = 0
         while end < _END:
+            failed_before = list(self.failures)
             await self._fill(streams)
+            if not self._quorums.contains_quorum(mask_of(self.answering)):  # In a rolling restart, those are back.
+                for server in failed_before:
+                    streams[server].failed = None
+                await self._fill(streams)
             end = self._end_of_step(streams)
             reach = {stream.server: stream.reach for stream in streams}
             self.skipped.update(server for server in reach if reach[server] < end)

@@ -23,6 +23,7 @@ class SnapshotPinner:
     def __init__(self, holders: BlockServerGroup, retain: bool = False) -> None:
         self._holders, self._blocks, self._retain = holders, holders.blocks, retain
         self.conditions: Final[dict[int, StoreHealth]] = {}
+        self._drop_version = holders.blocks.cluster.snapshots.drop_version
 
     async def begin(self) -> None:
         """Fetch each server's status.  A server that drops snapshots after this call will refuse :meth:`enter`."""
@@ -52,9 +53,7 @@ class SnapshotPinner:
         """Raise LocalError if more than b servers have dropped snapshots since :meth:`begin`."""
         since = SnapshotPinner(self._holders)
         await since.begin()
-        dropping = [
-            server for server, now in since.conditions.items() if now.dropped != self.conditions[server].dropped
-        ]
+        dropping = [s for s, now in since.conditions.items() if now.dropped != self.conditions.get(s, now).dropped]
         if len(dropping) > self._holders.quorums.b:
             raise LocalError("snapshots were dropped meanwhile; run this again")
 
@@ -65,14 +64,23 @@ class SnapshotPinner:
         """
         for server, condition in self.conditions.items():
             if condition.dropped < self._blocks.cluster.snapshots.drop_version:
-                self._holders.left_out[server] = f"it has yet to drop snapshots: bring it the newest {FILE_NAME}"
+                self._holders.exclude(server, f"it has yet to drop snapshots: bring it the newest {FILE_NAME}")
         self._holders.require_enough()
+
+    async def _admit(self, server: int) -> None:
+        """Fetch the status of a server that was away at the start.  Raise OSError if it cannot take part."""
+        if server not in self.conditions:
+            require_right_clock((condition := await self._blocks.condition(server)).now_ns)
+            if condition.dropped != self._drop_version:
+                raise OSError(f"its {FILE_NAME} and this machine's differ in which snapshots are dropped")
+            self.conditions[server] = condition
 
     async def pin(self, names: Sequence[bytes], until_ns: int) -> list[BlockCopies]:
         """Pin up to NAMES_MAX blocks until ``until_ns``, and return which servers have pinned each one."""
         found = [BlockCopies(name) for name in names]
 
         async def ask(server: int) -> None:
+            await self._admit(server)
             for copies, has in zip(found, await self._blocks.pin(server, names, until_ns, self._retain), strict=True):
                 if has:
                     copies.servers.add(server)
@@ -95,6 +103,7 @@ class SnapshotPinner:
         async def ask(server: int) -> None:
             if server not in at:
                 return
+            await self._admit(server)
             if await self._blocks.pin(server, [name], until_ns) != [True]:
                 await self._blocks.put_to(server, {name: sealed})
                 await self._blocks.pin(server, [name], until_ns)

@@ -31,7 +31,7 @@ async def prolong(survey: ReferenceScan, snapshot: Snapshot, keep_s: float) -> t
         raise LocalError(f"snapshot {snapshot} has expired or was dropped meanwhile")
     granted_ns = min(until_ns, now_ns + int(keep_max_s * 1e9))  # keep_max may have been lowered.
     for server in await keeper.enter(name, bytes(head.sealed), granted_ns, range(holders.quorums.n), is_copy=True):
-        holders.left_out[server] = "its catalog is full, or it has dropped snapshots meanwhile"
+        holders.exclude(server, "its catalog is full, or it has dropped snapshots meanwhile")
     holders.require_enough()
     return longer, bool(done.damaged_snapshots)
 
@@ -49,6 +49,9 @@ async def prepare_drop(survey: ReferenceScan, going: Container[bytes]) -> tuple[
     done = await pin_snapshots(survey, keeper, [one for one in found if one.listing.name not in going])
     if holders.left_out and (done.damaged_snapshots or catalog.headless):
         raise LocalError(f"a snapshot lacks blocks that absent servers may have ({holders.reasons()}); start them")
+    for server, why in list(holders.left_out.items()):  # One that was taken back has missed a RETAIN.
+        holders.exclude(server, why)
+    holders.require_enough()
     known, window_ns = {one.listing.name for one in found}, holders.blocks.cluster.limits.client_time_window_ns
 
     def began_ns(server: int) -> int:

@@ -55,7 +55,7 @@ async def scrub_all(survey: ReferenceScan, *, quick: bool = False, dry_run: bool
         await snapshots.scrub(are_live_files_done=True)
 
     async def report_scrubbed(server: int) -> None:
-        if keeper.conditions[server].losses and server not in done.troubles():
+        if server not in done.troubles() and keeper.conditions[server].losses:
             await survey.holders.blocks.scrubbed(server, keeper.conditions[server].now_ns)
 
     if not (dry_run or done.short or done.unpinned):
@@ -200,7 +200,7 @@ class _SnapshotScrubber:
             if snapshot.listing.name not in listed:
                 continue
             name, until_ns = snapshot.listing.name, self._expiry_of(snapshot)
-            lacking = {s for s in own if dates.get((s, name), 0) < until_ns and s not in self._holders.left_out}
+            lacking = {s for s in own if dates.get((s, name), 0) < until_ns and s not in self._holders.excluded}
             able = {s for s in lacking if has_room(own[s] + OWN_ROWS, others[s] + own[s] + OWN_ROWS)}
             if able and (sealed := (await self._holders.read([name]))[0].sealed) is not None:
                 able -= await self._keeper.enter(name, bytes(sealed), until_ns, able, True)

@@ -266,9 +266,10 @@ class SnapshotCreator:
         sealed = self._survey.seal.seal(head.pack())
         name = name_of(sealed)
         for server in await self._keeper.enter(name, sealed, head.until_ns, range(self._holders.quorums.n), False):
-            self._holders.left_out[server] = (
-                "its catalog is full, it has dropped snapshots meanwhile, or the expiry date has passed"
+            self._holders.exclude(
+                server, "its catalog is full, it has dropped snapshots meanwhile, or the expiry date has passed"
             )
+        self._holders.require_enough()
         for listing in await Catalog(self._holders, self._survey.seal).listings():
             if listing.name == name:
                 return Snapshot(listing, head)

@@ -84,9 +84,9 @@ async def collect(survey: ReferenceScan, grace_ns: int, dry_run: bool = False) -
 
 
 def _require_that_no_node_returns(survey: ReferenceScan) -> None:
-    """Raise LocalError if a node of a file's hash tree is missing while some block servers are excluded from this run.
+    """Raise LocalError if a node of a file's hash tree is missing and some block servers have missed a step.
 
-    An excluded server may have the last copy of the node, in which case the file can still be saved.
+    Such a server may have the last copy of the node, in which case the file can still be saved.
     """
     if survey.lacks_nodes and survey.holders.left_out:
         raise LocalError(
@@ -109,6 +109,7 @@ class _Sweep:
     def __init__(self, survey: ReferenceScan, grace_ns: int, dry_run: bool) -> None:
         self._survey, self._blocks, self._grace_ns, self._dry_run = survey, survey.holders.blocks, grace_ns, dry_run
         self._began: dict[int, int] = {}
+        self._after: dict[int, bytes] = {}
         self._done = self._total = 0
         cluster = survey.core.cluster
         self._charges = cluster.protocol >= VOLUME_CHARGES and any(client.volume for client in cluster.clients)
@@ -121,10 +122,10 @@ class _Sweep:
         self._total += usage.blocks
 
     async def run(self, server: int) -> None:
-        after = b""
-        while page := await self._blocks.listing(server, after):
-            after = page[-1].name
+        """Sweep a server, from where an earlier call stopped.  Skip it if its clock was not read before the scan."""
+        while server in self._began and (page := await self._blocks.listing(server, self._after.get(server, b""))):
             await self._sweep(self.swept[server], page)
+            self._after[server] = page[-1].name
             self._done += len(page)
             self._survey.progress("copies checked", self._done, self._total)
 
@@ -137,8 +138,7 @@ class _Sweep:
         before = began - self._grace_ns if self._grace_ns else _FAR_FUTURE_NS
         unmarked = [one.name for one in garbage if not 0 < one.condemned_ns < began]
         pins = await self._blocks.pinned(server, [one.name for one in garbage])
-        swept.pinned += sum(pins)
-        swept.pinned_bytes += sum(footprint(one.size) for one in compress(garbage, pins))
+        pinned_bytes = sum(footprint(one.size) for one in compress(garbage, pins))
         garbage = [one for one, is_pinned in zip(garbage, pins, strict=True) if not is_pinned]
         due = [one for one in garbage if not self._grace_ns or 0 < one.condemned_ns < before]
         if not self._dry_run:
@@ -149,6 +149,8 @@ class _Sweep:
             await self._blocks.condemn(server, unmarked, began)
             due = list(compress(due, await self._blocks.delete(server, [one.name for one in due], before)))
         freed = sum(one.size for one in due)
+        swept.pinned += sum(pins)  # Count only after the last request, since a page may be repeated.
+        swept.pinned_bytes += pinned_bytes
         swept.named += len(named)
         swept.deleted += len(due)
         swept.deleted_bytes += freed

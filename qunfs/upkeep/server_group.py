@@ -1,4 +1,7 @@
-"""Send requests to all block servers in parallel, and exclude the servers that fail or are too slow."""
+"""Send requests to all block servers in parallel, and exclude the servers that fail or are too slow.
+
+One rule covers restarts in all jobs (docs/internals/blocks.md, "Servers that restart during a job").
+"""
 
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -15,10 +18,15 @@ READ_TOGETHER: Final = 32
 CONNECT_S: Final = 10.0
 """Timeout for the first connection.  It is generous, because block servers have a low priority.
 
-A server that misses it is excluded.
+A server that misses it is excluded until it connects.
 """
 PATIENCE_S: Final = 60.0
 """Total lag after which a server is excluded.  Delays accumulate, so a liar gains nothing by stalling each reply."""
+_EARNED: Final = 0.1
+"""Share of a job's age that is added to PATIENCE_S, up to ten times that in all, so long jobs outlast a reboot."""
+_RETURN_S: Final = 5.0
+"""Minimum patience with a server that is taken back."""
+_POLL_S: Final = 0.1
 _SLOWER_MAX: Final = 4
 """A server lags once it takes this many times as long as all but b servers did, plus a round trip."""
 _ROUND_TRIP_S: Final = 0.25
@@ -48,7 +56,15 @@ class BlockServerGroup:
         self.blocks: Final = blocks
         self.quorums: Final = blocks.cluster.quorums
         self.left_out: Final[dict[int, str]] = {}
-        """Map from each excluded server to the reason.  Excluded servers get no further requests."""
+        """Map from each server that has missed a step to the reason.  It stays here even if it is taken back."""
+        self.excluded: Final[set[int]] = set()
+        """Servers that did not complete the latest step, or were excluded since."""
+        self.exclusions = 0
+        self._may_return_at: dict[int, float] = {}
+        """Map from each server that is excluded only for a lost connection to the earliest time to take it back."""
+        self._returned_at: dict[int, float] = {}
+        self._has_worked: set[int] = set()
+        self._began = math.inf
         self.source: Final = source
         self._behind_s = [0.0] * self.quorums.n
         self._short_timeout_s: float | None = None
@@ -61,18 +77,40 @@ class BlockServerGroup:
     async def each(self, work: Callable[[int], Awaitable[None]], allowed_s: float = 0.0) -> None:
         """Run ``work`` for each server in parallel.  Exclude any server that raises OSError or lags too much.
 
+        ``work`` must be safe to repeat, because a server that restarts is waited for.  It may also be called for a
+        server that has missed earlier steps, which is in :attr:`left_out`.  Steps must not overlap.
+
         For unevenly distributed work, ``allowed_s`` is extra time that a server may take however fast the others are.
         """
-        busy = {server: trio.CancelScope() for server in range(self.quorums.n) if server not in self.left_out}
         began, due = trio.current_time(), math.inf
+        self._began = min(self._began, began)
+        self._take_back(began)
+        busy = {server: trio.CancelScope() for server in range(self.quorums.n) if server not in self.excluded}
+        waited_s = dict.fromkeys(busy, 0.0)
+
+        async def attempt(server: int) -> None:
+            while True:
+                try:
+                    return await work(server)
+                except OSError:
+                    if server not in self._has_worked or not self.is_disconnected(server):
+                        raise
+                    while self.is_disconnected(server):
+                        if waited_s[server] >= self._patience_s(server):
+                            raise
+                        # Waiting costs nothing while the step has to wait for others anyway.
+                        if len(busy.keys() - self.blocks.unreached()) <= max(0, self._spare()):
+                            waited_s[server] += _POLL_S
+                        await trio.sleep(_POLL_S)
 
         async def one(server: int) -> None:
             nonlocal due
-            await self._attempt(work, server, busy[server])
+            await self._attempt(attempt, server, busy[server])
             del busy[server]
             now = trio.current_time()
             in_time = min(due, began + _SLOWER_MAX * (now - began) + _ROUND_TRIP_S + allowed_s)
-            self._behind_s[server] = max(0.0, self._behind_s[server] + now - in_time)
+            lag_s = max(now - in_time, waited_s[server] or -math.inf)
+            self._behind_s[server] = max(0.0, self._behind_s[server] + lag_s)
             if len(busy) <= self._spare():
                 due = in_time
                 for other, scope in busy.items():
@@ -83,28 +121,55 @@ class BlockServerGroup:
                 nursery.start_soon(one, server)
 
     async def _attempt(self, work: Callable[[int], Awaitable[None]], server: int, scope: trio.CancelScope) -> None:
+        why = "it took far longer than the others"
         try:
             with scope:
                 await work(server)
+                self._has_worked.add(server)
+                return
         except OSError as error:
-            self.left_out[server] = error.strerror or str(error)
-        if scope.cancelled_caught:
-            self.left_out[server] = "it took far longer than the others"
+            why = error.strerror or str(error)
+        self.exclude(server, why)
+        if self.is_disconnected(server):  # The pause keeps a liar from making its callers retry for ever.
+            self._may_return_at[server] = self._returned_at.get(server, -math.inf) + PATIENCE_S
+            if scope.cancelled_caught:
+                self.left_out[server] = f"block server {server} does not answer: see its log"
+
+    def _take_back(self, now: float) -> None:
+        for server, at in list(self._may_return_at.items()):
+            if at <= now and not self.is_disconnected(server):
+                del self._may_return_at[server]
+                self.excluded.remove(server)
+                self._returned_at[server] = now
+                if self._short_timeout_s is None:
+                    self._behind_s[server] -= max(0.0, _RETURN_S - self._patience_s(server))
+
+    def exclude(self, server: int, why: str) -> None:
+        """Exclude a server for the rest of the job."""
+        self.left_out[server] = why
+        self.excluded.add(server)
+        self.exclusions += 1
+        self._may_return_at.pop(server, None)
+
+    def is_disconnected(self, server: int) -> bool:
+        """Return whether there is no connection to a server at present."""
+        return server in self.blocks.unreached()
 
     def _patience_s(self, server: int) -> float:
-        return (PATIENCE_S if self._short_timeout_s is None else self._short_timeout_s) - self._behind_s[server]
+        usual_s = min(PATIENCE_S + _EARNED * (trio.current_time() - self._began), 10 * PATIENCE_S)
+        return (usual_s if self._short_timeout_s is None else self._short_timeout_s) - self._behind_s[server]
 
     def _spare(self) -> int:
         """Return how many servers may be excluded for being slow."""
-        return self.quorums.b if self._short_timeout_s is None else self.quorums.t - len(self.left_out)
+        return self.quorums.b if self._short_timeout_s is None else self.quorums.t - len(self.excluded)
 
     def reasons(self) -> str:
-        """Return one line that lists the excluded servers and the reasons."""
+        """Return one line that lists the servers that have missed a step, and the reasons."""
         return "; ".join(f"{server}: {why}" for server, why in sorted(self.left_out.items()))
 
     def require_enough(self) -> None:
-        """Raise LocalError if so many servers are excluded that the others could miss a stored block."""
-        if not is_gone(self.quorums, self.quorums.n - len(self.left_out)):
+        """Raise LocalError if so many servers missed the latest step that the others could miss a stored block."""
+        if not is_gone(self.quorums, self.quorums.n - len(self.excluded)):
             raise LocalError(f"too few block servers answer ({self.reasons()}); see: qunfs status")
 
     async def claims(self, names: Sequence[bytes]) -> list[BlockCopies]:
@@ -139,7 +204,7 @@ class BlockServerGroup:
         self._require_any()
 
     def _require_any(self) -> None:
-        if len(self.left_out) == self.quorums.n:
+        if len(self.excluded) == self.quorums.n:
             raise LocalError(
                 f"no block server of the old cluster answers ({self.reasons()}); "
                 f"run on its machines: qunfs contents serve {self.blocks.cluster.directory}"

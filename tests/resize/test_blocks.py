@@ -267,6 +267,24 @@ async def test_others_take_the_copies_of_a_new_server_that_has_been_left_out(mov
     assert move.mover.troubles() == ["new block server 2: it does not answer"]
 
 
+async def test_new_servers_that_restart_in_turn_get_their_copies(move, nursery):
+    blocks, restarts = await move.put(1, 20), move.new.restart_in_turn(nursery)
+    await move.one_pass()
+    assert (move.copies(), move.mover.troubles()) == (dict.fromkeys(blocks, 3), [])
+    assert len(set(restarts)) > 2
+
+
+async def test_new_servers_that_miss_a_pass_each_are_taken_back(move):
+    blocks = {}
+    for server in range(3):
+        move.new.disconnected = {server}
+        blocks |= await move.put(server, 20)
+        await move.one_pass()
+    move.new.disconnected.clear()
+    await move.finish()
+    assert (move.copies(), len(move.mover.troubles())) == (dict.fromkeys(blocks, 3), 3)
+
+
 async def test_a_single_new_server_that_loses_blocks_stops_the_run_and_the_next_copies_them_again(tmp_path):
     with closing(Move(begin(tmp_path, 0, threshold(0)), tmp_path)) as move:
         blocks = await move.put(1, 3)

@@ -181,6 +181,21 @@ async def test_two_silent_replicas_leave_no_quorum(bench: CheckedNamespace, tree
         await taken(bench)
 
 
+async def test_replicas_that_restart_in_turn_leave_a_quorum(bench: CheckedNamespace, tree: dict[str, int]) -> None:
+    for number in range(12):
+        tree[str(number)] = await bench.make(ROOT, b"%d" % number)
+    found: list[int] = []
+    steps: list[str] = []
+
+    def next_goes_down(text: str) -> None:
+        steps.append(text)
+        bench.replicas.told.clear()
+        bench.replicas.told[len(steps) % 6] = lambda question, reply: None
+
+    await Census(bench.replicas, QUORUMS, next_goes_down).take(found.extend)
+    assert found == sorted({ROOT, *tree.values()})
+
+
 async def test_a_busy_replica_is_asked_again(bench: CheckedNamespace, tree: dict[str, int]) -> None:
     turns = iter(range(1000))
     bench.replicas.told[LIAR] = lambda _, reply: reply if next(turns) % 3 == 0 else RollReply(Status.BUSY)

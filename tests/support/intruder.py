@@ -57,6 +57,8 @@ class Servers:
         self.all = range(cluster.n)
         self.lies: dict[int, Lie] = {}
         self.down: set[int] = set()
+        self.disconnected: set[int] = set()
+        """Jobs wait for these servers and take them back, unlike those that are ``down``, which only do not answer."""
         self.behind_ns = [0] * cluster.n
         self.before: Callable[[str, int, Request], Awaitable[None]] | None = None
         """This is awaited before each request, with the client and the server."""
@@ -73,6 +75,30 @@ class Servers:
         if without:
             (self.folder(server) / without).unlink()
         self.answerers[server] = self._open(server)
+
+    def restart_in_turn(self, nursery: trio.Nursery) -> list[int]:
+        """Restart a server at its first request of each kind while all others are up.  Return the list of restarts."""
+        seen: set[tuple[int, int, int]] = set()
+        restarts: list[int] = []
+
+        async def come_back(server: int) -> None:
+            await trio.sleep(0.001)
+            self.restart(server)
+            self.disconnected.clear()
+
+        async def before(_: str, server: int, request: Request) -> None:
+            key = (server, request.kind, request.detail)
+            if not self.disconnected and key not in seen and (server, QUESTION, Verb.CONDITION) in seen:
+                seen.add(key)
+                restarts.append(server)
+                self.disconnected.add(server)
+                nursery.start_soon(come_back, server)
+                raise OSError(errno.EHOSTUNREACH, "it does not answer")
+            if asks(request, Verb.CONDITION):
+                seen.add(key)
+
+        self.before = before
+        return restarts
 
     def replace(self, server: int) -> None:
         """Give a server an empty disk."""
@@ -144,12 +170,15 @@ class Direct(BlockClient):
     def findings(self) -> list[Finding]:
         return []
 
+    def unreached(self) -> list[int]:
+        return sorted(self._servers.disconnected)
+
     async def _run(self, jobs: list[BlockJob]) -> list[Any]:
         await trio.lowlevel.checkpoint()
         return [await self._do(job) for job in jobs]
 
     async def _do(self, job: BlockJob) -> Any:
-        up = [server for server in job.order if server not in self._servers.down]
+        up = [server for server in job.order if server not in self._servers.down | self._servers.disconnected]
         if not up:
             raise OSError(errno.EHOSTUNREACH, "it does not answer")
         if job.kind == QUESTION:
