@@ -23,6 +23,11 @@ from tests.support.clusters import temporary_replicas
 from tests.support.intruder import DAY_S, UPKEEP, Direct, Servers, asks
 
 
+@pytest.fixture(autouse=True)
+def few_polls(monkeypatch):
+    monkeypatch.setattr(server_group, "_POLL_S", 1.0)
+
+
 class Job:
     """A job of one-second steps on servers that are disconnected until given times."""
 
@@ -64,7 +69,7 @@ async def test_a_long_job_waits_for_a_reboot(autojump_clock):
     await trio.sleep(3600)
     job.stop(0, 5 * PATIENCE_S)
     await job.steps(1)
-    assert (job.done[0], job.group.left_out) == (1, {})
+    assert (job.done[0], job.group.left_out) == (2, {})
 
 
 async def test_servers_that_were_away_for_long_are_taken_back_and_reported(autojump_clock):
