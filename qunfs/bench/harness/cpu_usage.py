@@ -70,6 +70,13 @@ def rss_bytes(pid: int) -> int:
     return 0
 
 
+def peak_rss_mib(pid: int) -> float:
+    """Return the most resident memory that a process has had since its exec, or 0 if it has exited."""
+    with contextlib.suppress(OSError, IndexError):
+        return int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0]) / 1024
+    return 0.0
+
+
 def kernel_threads() -> list[int]:
     """Return the PIDs of all kernel threads.
 

@@ -2,5 +2,5 @@
 
 Read :mod:`run` first: its ``FootprintBenchmark`` runs the measurement and reports the bytes per live file and per
 removed file.  :mod:`files` has the workload, ``FileWorkload``, which creates and removes files directly through
-MetadataService.
+MetadataService.  :mod:`upkeep` is the benchmark of ``--upkeep``.
 """

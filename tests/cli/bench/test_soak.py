@@ -81,3 +81,27 @@ def test_room_is_within_its_floors(place):
     assert 8 < figures["bytes for a buried file"] <= 40
     assert figures["own memory under load, MB"] > 5
     assert made["operations"] > 0
+
+
+@needs_fuse
+def test_room_reports_every_upkeep_job_at_both_sizes(place, tmp_path):
+    size = ("-b", "1", "--files", "1000", "--upkeep", "30M", "--tenth")
+    ended = bench("room", *size, "--in", place, "--json", tmp_path / "out.json")
+    made = json.loads((tmp_path / "out.json").read_text())
+    assert complaints(made) == []
+    small, large = made["results"]
+    assert [(one["files"], one["checked"]) for one in (small, large)] == [(100, True), (1000, True)]
+    assert [job["job"] for job in large["jobs"]] == ["snapshot", "scrub", "rebuild", "gc", "fsck"]
+    failed = {job["job"] for job in small["jobs"] + large["jobs"] if job["exit_code"]}
+    assert failed <= {"scrub"}, ended.stderr  # So short a scrub can end while a server is down.
+    assert ended.returncode == len(failed)
+    for tenth, job in zip(small["jobs"], large["jobs"], strict=True):
+        assert min(job["command_s"], job["servers_s"], job["memory_mib"], job["transactions"]) > 0
+        assert job["growth"]["processor_s"] == pytest.approx(job["processor_s"] / tenth["processor_s"], rel=1e-3)
+    assert large["jobs"][1]["restarts"] > 0
+    assert large["jobs"][3]["copies_percent"] >= 100
+
+
+@pytest.mark.parametrize("words", ["--upkeep 1M", "--tenth", "-b 1 --upkeep much", "-b 1 --files 1 --upkeep 1M"])
+def test_room_refuses_wrong_upkeep_options(place, words):
+    assert bench("room", *words.split(), "--in", place).returncode == 2

@@ -17,24 +17,32 @@ from qunfs.protocol.model.errors import LocalError
 ENTRIES: Final = 100
 
 
-def fill(system: System, files: int, step: Tell) -> None:
-    """Load a tree of ``files`` files.  With replicated contents, each file has one small block.  Raises LocalError."""
+def fill(system: System, files: int, step: Tell, file_bytes: int = 0) -> list[bytes]:
+    """Load a tree of ``files`` files, and return the names of their blocks.  Raises LocalError.
+
+    With replicated contents, each file has one block: its number, padded to ``file_bytes``.
+    """
     step(f"loading {files:,} files")
     if not system.cluster.replicates_contents:
         _load(system, files, None)
-        return
-    seal = ContentsCipher(system.cluster.contents_key())
+        return []
+    seal, names = ContentsCipher(system.cluster.contents_key()), list[bytes]()
 
     def block(number: int) -> bytes:
-        return seal.seal(b"%020d." % number)
+        return seal.seal((b"%020d." % number).ljust(file_bytes))
 
     async def put() -> None:
         async with (blocks := BlockClient(system.cluster)).running():
             for start in range(0, files, NAMES_MAX):
-                await blocks.put({name_of(b): b for b in map(block, range(start, min(files, start + NAMES_MAX)))})
+                batch = {name_of(b): b for b in map(block, range(start, min(files, start + NAMES_MAX)))}
+                await blocks.put(batch)
+                names.extend(batch)
+                if not len(names) % (100 * NAMES_MAX):
+                    step(f"{len(names):,} of {files:,} blocks stored")
 
-    _load(system, files, lambda number: (b"\0" + name_of(block(number)), 21))
     trio.run(put)
+    _load(system, files, lambda number: (b"\0" + names[number], max(21, file_bytes)))
+    return names
 
 
 def _load(system: System, files: int, contents: dumping.Contents | None) -> None:

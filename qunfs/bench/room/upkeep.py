@@ -1,0 +1,168 @@
+"""Measure the maintenance commands on a large cluster while a mount works, and a mount beside a scheduled scrub."""
+
+import os
+import shutil
+import subprocess
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from statistics import fmean
+from typing import Final
+
+import trio
+
+from qunfs.admin.servers import start_upkeep, stop_upkeep
+from qunfs.bench.harness.cpu_usage import children, cpu_s, foreign, moment, peak_rss_mib, wait_for
+from qunfs.bench.harness.replicas import configuration, running_pids
+from qunfs.bench.harness.result_format import FOREIGN_MAX, MEASURED, Figures, per, record
+from qunfs.bench.harness.runs import Tell
+from qunfs.bench.soak.churn import ChurnWorkload
+from qunfs.bench.system import System, command_line, mount, unmount
+from qunfs.bench.workloads.scale.tree_loader import fill
+from qunfs.block_server.supervisor import require_running
+from qunfs.blocks import placing
+from qunfs.blocks.client import BlockClient
+from qunfs.driver.registers import open_registers
+from qunfs.host import processes
+from qunfs.protocol.model.errors import LocalError
+from qunfs.upkeep import job_records
+from qunfs.upkeep.schedule import JobRecord, minute_or
+
+_CHURNED_FILES: Final = 50
+_PAUSE_S: Final = 0.5
+"""The mount's pause between two transactions during a job."""
+_START_SECONDS_MAX: Final = 120
+
+
+def require_space(system: System, files: int, size: int) -> None:
+    """Raise LocalError unless the disk can hold the tree, with a third more copies of its blocks than needed."""
+    cluster, free = system.cluster, shutil.disk_usage(system.directory).free
+    needed = size * placing.copies(cluster.quorums) * 4 // 3 + files * cluster.n * 2500 + cluster.reserve_bytes
+    if free < needed:
+        raise LocalError(f"this needs {needed / 1e9:.1f} GB of disk, and {free / 1e9:.1f} GB are free; try --in")
+
+
+class UpkeepBenchmark:
+    """The benchmark on one empty cluster with replicated contents.  Methods raise LocalError and OSError."""
+
+    def __init__(self, system: System, files: int, size: int, step: Tell) -> None:
+        """Load ``files`` files of one block each that hold ``size`` bytes in all, and mount the cluster."""
+        self._system, self._cluster, self._step = system, system.cluster, step
+        self._names = fill(system, files, step, size // files)
+        made = configuration(system, "room", operation="upkeep", clients=1, processes=1)
+        self.result = record(dict.fromkeys(MEASURED) | made, [{}], files=files, bytes=size, jobs=[], checked=False)
+        mount(system, client="client-2")
+        (system.mountpoint / "churn").mkdir()
+        self._churn = ChurnWorkload(system.mountpoint / "churn")
+        for _ in range(_CHURNED_FILES):
+            self._churn.grow()
+
+    def run_jobs(self, on_job: Callable[[Figures], object]) -> None:
+        """Run the five jobs.  Add each one's figures to ``result``, and pass them to ``on_job``."""
+        on_job(snapshot := self._job("snapshot", "snapshot take"))
+        # A scrub takes a few times as long as a snapshot, so this spreads the restarts over it at any size.
+        on_job(self._job("scrub", "contents scrub", restart_every_s=snapshot["seconds"] / 4))
+        processes.stop(self._cluster, [lost := self._cluster.n // 2])
+        shutil.rmtree(self._cluster.data_directory(lost))
+        shutil.rmtree(self._cluster.blocks_directory(lost))
+        on_job(self._job("rebuild", f"rebuild --server {lost} --durability {self._system.durability}"))
+        on_job(self._job("gc", "contents gc"))
+        on_job(self._job("fsck", "fsck"))
+
+    def check(self) -> None:
+        """Verify the mount's own files through a new mount, which has nothing cached."""
+        unmount(self._system)
+        mount(self._system, client="client-2")
+        self._churn.check()
+        self.result["checked"] = True
+
+    def _job(self, name: str, words: str, restart_every_s: float | None = None) -> Figures:
+        self._step(f"{len(self._names):,} files: qunfs {words}")
+        before, began, restarts = self._servers_cpu_s(), moment(self._system.mount_pids()), 0
+        log, after, ended = self._system.scratch / f"{name}.log", dict(before), threading.Event()
+        with log.open("wb") as out:
+            command = command_line(self._system, *words.split())
+            child = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True)
+        pool = ThreadPoolExecutor()
+        try:
+            usage, waits = pool.submit(_follow, child, ended), pool.submit(self._work, ended)
+            while restart_every_s and restarts < self._cluster.n and not ended.wait(restart_every_s):
+                after |= self._servers_cpu_s()  # The kernel forgets a process's time when it exits.
+                self._step(f"restarting server {restarts}")
+                processes.stop(self._cluster, [restarts])
+                processes.start_and_wait(self._cluster, [restarts], self._system.arguments)
+                require_running(self._cluster, [restarts])
+                restarts += 1
+            job = {"job": name, **usage.result(), "restarts": restarts}
+            job |= {"transactions": len(waits.result()), "longest_transaction_s": max(waits.result())}
+        finally:
+            pool.shutdown(wait=False)  # After an interruption, the cluster's teardown ends what the threads wait for.
+        job["servers_s"] = sum(now - before.get(pid, 0) for pid, now in (after | self._servers_cpu_s()).items())
+        job["processor_s"] = job["command_s"] + job["servers_s"]
+        job["foreign_cpu"] = foreign(began, moment(self._system.mount_pids()), job["processor_s"]).share
+        job["disturbed"] = job["foreign_cpu"] > FOREIGN_MAX
+        job["message"] = processes.tail_of(log) if job["exit_code"] else ""
+        job["copies_percent"] = trio.run(self._copies_percent) if name in ("scrub", "gc") else None
+        self.result["jobs"].append(job)
+        self.result["disturbed"] = self.result["disturbed"] or job["disturbed"]
+        return job
+
+    def _work(self, ended: threading.Event) -> list[float]:
+        """Do light work on the mount until ``ended`` is set, and return the seconds that each transaction took."""
+        waits: list[float] = []
+        while not waits or not ended.wait(_PAUSE_S):
+            began = time.monotonic()
+            self._churn.transaction()
+            waits.append(time.monotonic() - began)
+        return waits
+
+    def _servers_cpu_s(self) -> dict[int, float]:
+        return {pid: cpu_s(pid) for replica in running_pids(self._cluster) for pid in (replica, *children(replica))}
+
+    async def _copies_percent(self) -> float:
+        """Return the stored copies of the loaded files' blocks, as a percentage of those needed."""
+        async with (blocks := BlockClient(self._cluster)).running(connect_s=_START_SECONDS_MAX):
+            copies = sum([sum(await blocks.has(server, self._names)) for server in range(self._cluster.n)])
+        return per(100 * copies, len(self._names) * placing.copies(self._cluster.quorums))
+
+    def run_scheduled(self, seconds: float) -> None:
+        """Add the mount's full speed in the first ``seconds`` of upkeep's scrub, and just before it, to ``result``."""
+
+        async def scrub_record(new: JobRecord | None = None) -> JobRecord:
+            async with open_registers(self._cluster, client=(client := self._system.clients[0])) as registers:
+                if new is not None:
+                    await job_records.write(registers, "scrub", client, new)
+                return await job_records.current(registers, "scrub", client)
+
+        self._step("waiting a minute for upkeep to begin a scrub")
+        last = trio.run(scrub_record, JobRecord(since=0))
+        if why_not := start_upkeep(self._cluster):
+            raise LocalError(why_not)
+        time.sleep(max(0, minute_or(self._cluster.times.scrub_every_s) - seconds - 2))
+        alone, beside = list[float](), list[float]()
+        while len(beside) < seconds and len(alone) < _START_SECONDS_MAX and not (last.has_run or last.failures):
+            began, done, was_running = time.monotonic(), 0, bool(last.runner)
+            while (elapsed := time.monotonic() - began) < 1:
+                self._churn.transaction()
+                done += 1
+            if bool((last := trio.run(scrub_record)).runner) == was_running:
+                (beside if was_running else alone).append(done / elapsed)
+        stop_upkeep(self._cluster)
+        if last.failures or not (alone and beside):
+            raise LocalError(f"the scheduled scrub was not measured: {last.trouble or 'try more --files'}")
+        speeds = {"alone_per_s": fmean(alone), "beside_per_s": fmean(beside), "share": fmean(beside) / fmean(alone)}
+        self.result["scheduled"] = {**speeds, "seconds": len(beside)}
+
+
+def _follow(child: subprocess.Popen[bytes], ended: threading.Event) -> Figures:
+    """Wait for a command, set ``ended``, and return its figures.  Memory is sampled, as ru_maxrss is inherited."""
+    began, peak_mib = time.monotonic(), 0.0
+    try:
+        while not os.waitid(os.P_PID, child.pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+            peak_mib = max(peak_mib, peak_rss_mib(child.pid))
+            time.sleep(0.05)
+    finally:
+        ended.set()
+    spent = {"seconds": time.monotonic() - began, "command_s": wait_for(child).processor_s}
+    return {"exit_code": child.returncode, **spent, "memory_mib": peak_mib}
