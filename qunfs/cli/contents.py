@@ -112,11 +112,14 @@ def scrub(
     client: ClientName = None,
     as_json: AsJson = False,
     wait: Wait = 30.0,
+    duty: Annotated[
+        int, typer.Option(min=1, max=100, metavar="PERCENT", help="Limit the rate: work only this share of the time.")
+    ] = 100,
 ) -> None:
     """Read every copy of every block, and replace the bad ones.
 
     The scrub also covers snapshots.  It reports servers that lie and files that are lost.  Use --quick to fill a new or
-    emptied server.
+    emptied server.  An interrupted scrub resumes where it stopped, on any machine.
 
     \b
     Example:
@@ -137,7 +140,7 @@ def scrub(
         raise LocalError(
             f"{source} has another contents key: load into a cluster that got its key (docs/guides/backup.md)"
         )
-    done = run_scrub(cluster, name, wait, quick=quick, dry_run=dry_run, source=old)
+    done = run_scrub(cluster, name, wait, quick=quick, dry_run=dry_run, source=old, duty_percent=duty)
     if as_json:
         lost = [path for _, path in done.lost]
         reports.print_json(done, dry_run=dry_run, lost=lost, litter=litter_objects(cluster, done.litter))

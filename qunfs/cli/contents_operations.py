@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from typing import Final, TypeVar
 
 from qunfs.admin.contents import note_success, post_collected, post_scrub, surveying
@@ -10,9 +11,10 @@ from qunfs.cli.output import say
 from qunfs.cli.progress import PROGRESS_LINES_EVERY_S, finished, working
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
+from qunfs.driver.registers import open_registers
 from qunfs.nfs.service import MetadataService
 from qunfs.snapshots.scrubbing import scrub_all
-from qunfs.upkeep import scrubbing
+from qunfs.upkeep import job_progress, scrubbing
 from qunfs.upkeep.garbage_collection import GcResult, collect
 from qunfs.upkeep.reference_scan import ReferenceScan
 
@@ -43,13 +45,24 @@ def run(
 
 
 def run_scrub(
-    loaded: Cluster, client: str, wait: float, *, quick: bool, dry_run: bool = False, source: Cluster | None = None
+    loaded: Cluster,
+    client: str,
+    wait: float,
+    *,
+    quick: bool,
+    dry_run: bool = False,
+    source: Cluster | None = None,
+    duty_percent: int = 100,
 ) -> scrubbing.ScrubResult:
     """Run a scrub through :func:`run`.  Unless it is a dry run, record the result for ``qunfs status``."""
 
     async def work(survey: ReferenceScan, _: MetadataService) -> scrubbing.ScrubResult:
-        began = time.time()
-        done = await scrub_all(survey, quick=quick, dry_run=dry_run)
+        began, survey.duty_percent = time.time(), duty_percent
+        async with (
+            open_registers(loaded, client=client) as registers,
+            nullcontext() if dry_run else job_progress.publishing(registers, "scrub", survey),
+        ):
+            done = await scrub_all(survey, quick=quick, dry_run=dry_run, registers=registers)
         if done.lost and (old := survey.holders.source) and old.left_out:
             say(f"the missing blocks may be on old block servers that were left out ({old.reasons()})")
         if not dry_run:
@@ -66,7 +79,11 @@ def run_gc(cluster: Cluster, client: str, wait: float, grace_s: int, dry_run: bo
 
     async def work(survey: ReferenceScan, _: MetadataService) -> GcResult:
         began = time.time()
-        done = await collect(survey, grace_s * 10**9, dry_run)
+        async with (
+            open_registers(cluster, client=client) as registers,
+            nullcontext() if dry_run else job_progress.publishing(registers, "gc", survey),
+        ):
+            done = await collect(survey, grace_s * 10**9, dry_run)
         if not dry_run:
             await post_collected(cluster, client, done)
         if not (dry_run or done.undone()):

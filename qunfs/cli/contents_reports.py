@@ -67,6 +67,8 @@ def tell_scrubbed(done: "ScrubResult") -> None:
         print(f"{counted(done.snapshots, 'snapshot')}: {counted(done.lost_snapshot_blocks, 'block')} lost{unpinned}")
     if done.local_files:
         print(f"{counted(done.local_files, 'file')} with local contents and no copies; see: qunfs contents push")
+    if done.resumed:
+        print(f"resumed an interrupted scrub, which had read {counted(done.resumed, 'block')}")
     outcome = f"{done.mended} repaired, {done.short} with too few copies; {counted(len(done.lost), 'file')} lost"
     print(f"{counted(done.files, 'file')} in {counted(done.blocks, 'block')}: {outcome}")
 

@@ -37,6 +37,7 @@ class ContentsStatus:
             "clients": [{"client": c.name, "bytes": self.use(c), "quota": c.quota_bytes} for c in self.cluster.clients],
             "scrub": self.scrub,
             "upkeep": {job: record._asdict() for job, record in self.upkeep.items()},
+            "running": self._view.records.running,
             "snapshots": self.snapshots(),
         }
         return {
@@ -101,6 +102,9 @@ class ContentsStatus:
             tell(_scrub_line(self.scrub) if self.scrub else unknown)
         if (gc := self.upkeep.get("gc")) and gc.has_run:
             tell(f"last gc, {date(gc.since)}")
+        for job, run in self._view.records.running.items():
+            counts = f"{run['done']:,} of {run['total']:,} " * bool(run["total"])
+            tell(f"{run['client']} is running a {job}: {counts}{run['step']}")
         tell(advice_for(self._view.client, self._snapshots_line(where)))
 
     def _snapshots_line(self, where: str) -> str:

@@ -42,10 +42,11 @@ from qunfs.protocol.model.quorum import mask_of
 from qunfs.scan.histories import PATIENCE_S
 from qunfs.snapshots import schedule
 from qunfs.snapshots.catalog import SKEW_NS, Catalog, Snapshot
+from qunfs.snapshots.pinning import SnapshotPinner
 from qunfs.snapshots.schedule import period_of
 from qunfs.snapshots.scrubbing import scrub_all
 from qunfs.snapshots.taking import SnapshotCreator, SnapshotResult, why_inconsistent
-from qunfs.upkeep import job_records
+from qunfs.upkeep import job_progress, job_records
 from qunfs.upkeep.garbage_collection import collect
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.schedule import JobRecord, keeper_here
@@ -55,6 +56,8 @@ from qunfs.upkeep.shortage import Shortage, ask_for_shortage
 log = logging.getLogger("qunfs.upkeep")
 
 _WAIT_S: Final = 30.0
+_SCRUB_DUTY_PERCENT: Final = 25
+_LOSS_CHECK_S: Final = 60.0
 
 T = TypeVar("T")
 
@@ -75,24 +78,30 @@ def look(cluster: Cluster, client: str, job: str) -> JobRecord:
     if job == schedule.JOB:
         return _snapshot_if_due(cluster, client, every_s)
     shortage = trio.run(ask_for_shortage, cluster, client) if job == "gc" else Shortage()
-    if any(shortage) or (job == "scrub" and _has_losses(cluster, client)):
-        every_s = _with_registers(
-            cluster, client, lambda registers: job_records.current(registers, job, client)
-        ).hurried(every_s)
+    last = _with_registers(cluster, client, lambda registers: job_records.read(registers, job)) or JobRecord(0)
+    if any(shortage):
+        every_s = last.hurried(every_s)
+    elif job == "scrub" and _has_losses(cluster, client):
+        every_s = last.until_repair(every_s)
     record, is_ours = _with_registers(
         cluster, client, lambda registers: job_records.claim(registers, job, client, every_s)
     )
     if not is_ours:
         return record
     began = time.time()
+    early = last if job == "scrub" and not last.is_full_due(period_of(cluster, job), began) else None
 
     async def work(core: QuClient, _: MetadataService) -> str:
         async with (
             open_registers(cluster, client=client) as registers,
             job_records.renewing(registers, job, client, every_s),
             surveying(core, client, lambda _: None) as survey,
+            job_progress.publishing(registers, job, survey),
         ):
-            trouble = await (_collect(survey, shortage, record) if job == "gc" else _scrub(survey, client))
+            if job == "gc":
+                trouble = await _collect(survey, shortage, record)
+            else:
+                trouble = await (_scrub(survey, client) if early else _scrub_in_full(survey, client, registers))
             noted = await survey.noted_files(FINDINGS_MAX)
             scan_reports.remember(cluster, noted)
             for line in (
@@ -106,12 +115,14 @@ def look(cluster: Cluster, client: str, job: str) -> JobRecord:
         trouble = run_as(cluster, client, _WAIT_S, lambda _: None, work)
     except Exception as error:
         trouble = _cause(error)
+        if job == "scrub":  # The retry resumes it, so the delay need not grow with the work that was done.
+            began = max(began, time.time() - _WAIT_S)
     if trouble is None:
         raise LocalError("it was interrupted")
     if trouble:
         log.warning("%s failed: %s", job, trouble)
     return _with_registers(
-        cluster, client, lambda registers: job_records.note_end(registers, job, client, began, trouble)
+        cluster, client, lambda registers: job_records.note_end(registers, job, client, began, trouble, early)
     )
 
 
@@ -208,10 +219,32 @@ async def _collect(survey: ReferenceScan, shortage: Shortage, last: JobRecord) -
     return done.undone()
 
 
-async def _scrub(survey: ReferenceScan, client: str) -> str:
-    """Run a scrub, and return a description of what was left undone, or an empty string."""
-    done = await scrub_all(survey)
-    await post_scrub(survey.holders.blocks, client, done, quick=False, warn=log.warning)
+async def _scrub_in_full(survey: ReferenceScan, client: str, registers: Registers) -> str:
+    """Run a throttled full scrub.  It may take days, so quick ones repair the losses that servers report meanwhile."""
+
+    async def repair() -> None:
+        took_s = 0.0
+        while True:
+            await trio.sleep(max(_LOSS_CHECK_S, 10 * took_s))
+            began = trio.current_time()
+            async with surveying(survey.core, client, lambda _: None) as other:
+                await (pinner := SnapshotPinner(other.holders)).begin()
+                if any(condition.losses for condition in pinner.conditions.values()):
+                    await _scrub(other, client)
+            took_s = trio.current_time() - began
+
+    survey.duty_percent = _SCRUB_DUTY_PERCENT
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(repair)
+        trouble = await _scrub(survey, client, registers)
+        nursery.cancel_scope.cancel()
+    return trouble
+
+
+async def _scrub(survey: ReferenceScan, client: str, registers: Registers | None = None) -> str:
+    """Run a scrub, and return what was left undone, if anything.  It is quick without ``registers`` for a position."""
+    done = await scrub_all(survey, quick=registers is None, registers=registers)
+    await post_scrub(survey.holders.blocks, client, done, quick=registers is None, warn=log.warning)
     log.info("scrub: %s in %s; %d repaired", counted(done.files, "file"), counted(done.blocks, "block"), done.mended)
     return done.undone()
 

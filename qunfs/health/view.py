@@ -50,6 +50,8 @@ class PublishedRecords:
     mounts: list[Notice] = field(default_factory=list)
     """The mounts of other machines."""
     has_all_mounts: bool = False
+    running: dict[str, Notice] = field(default_factory=dict)
+    """The progress of each running job."""
 
 
 @dataclass

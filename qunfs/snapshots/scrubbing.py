@@ -15,6 +15,7 @@ from qunfs.blocks import placing, tree
 from qunfs.blocks.messages import NAMES_MAX
 from qunfs.blocks.names import HOLE
 from qunfs.cluster.snapshots import KEPT_MAX
+from qunfs.driver.registers import Registers
 from qunfs.objects.contents import is_root
 from qunfs.objects.state import ROOT_ROW
 from qunfs.protocol.model.errors import LocalError
@@ -22,6 +23,7 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.snapshots.catalog import Catalog, Snapshot
 from qunfs.snapshots.pinning import SnapshotPinner
 from qunfs.snapshots.table import ID_BYTES, parse_node_untrusted
+from qunfs.upkeep.job_progress import ScrubPosition
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.scrubbing import Scrub, ScrubResult
 from qunfs.upkeep.server_group import READ_TOGETHER, BlockCopies
@@ -42,17 +44,26 @@ Block = tuple[int, bytes]
 """A block's depth in its tree, and its name."""
 
 
-async def scrub_all(survey: ReferenceScan, *, quick: bool = False, dry_run: bool = False) -> ScrubResult:
-    """Scrub the live files and all snapshots.  Raise LocalError if too few servers reply."""
+async def scrub_all(
+    survey: ReferenceScan, *, quick: bool = False, dry_run: bool = False, registers: Registers | None = None
+) -> ScrubResult:
+    """Scrub the live files and all snapshots.  Raise LocalError if too few servers reply.
+
+    A full scrub keeps its position in ``registers``, and resumes an interrupted one.
+    """
+    if position := ScrubPosition(registers) if registers and not (quick or dry_run) else None:
+        await position.load()
     keeper, scrub = SnapshotPinner(survey.holders), Scrub(survey, quick=quick, dry_run=dry_run)
     await keeper.begin()
     with closing(_SnapshotScrubber(survey, scrub, keeper, dry_run)) as snapshots:
         try:
-            done = await scrub.run()
+            done = await scrub.run(position)
         except* LocalError:  # Scrub the snapshots even if a client has wrecked the live tree.
             await snapshots.scrub(are_live_files_done=False)
             raise
         await snapshots.scrub(are_live_files_done=True)
+    if position:
+        await position.save(b"")
 
     async def report_scrubbed(server: int) -> None:
         if keeper.conditions[server].losses and server not in done.troubles():
@@ -150,6 +161,7 @@ class _SnapshotScrubber:
             for start in range(0, len(nodes), READ_TOGETHER):
                 useless.update(await self._open(nodes[start : start + READ_TOGETHER]))
             self._survey.progress(f"{self._visited} blocks of snapshots", 0, 0)
+            await self._survey.rest()
         return useless.total(), max(useless, default=0) < _TABLE_DEPTH_OFFSET
 
     async def _keep(self, names: list[bytes], until_ns: int) -> set[bytes]:

@@ -75,9 +75,16 @@ async def write(registers: Registers, job: str, client: str, record: JobRecord) 
     await notices.post(registers, f"upkeep/{job}", client, notices.shaped(record._asdict(), _SHAPE))
 
 
-async def note_end(registers: Registers, job: str, client: str, began: float, trouble: str = "") -> JobRecord:
-    """Publish the outcome of a run, and return the job's new record."""
+async def note_end(
+    registers: Registers, job: str, client: str, began: float, trouble: str = "", early: JobRecord | None = None
+) -> JobRecord:
+    """Publish the outcome of a run, and return the job's new record.
+
+    For a run that must not postpone the regular one, ``early`` is the record from before it.
+    """
     record = (await read(registers, job) or JobRecord(int(began))).after(began, time.time(), trouble)
+    if early:
+        record = record._replace(since=early.since, has_run=early.has_run)
     await write(registers, job, client, record)
     return record
 

@@ -4,6 +4,7 @@ Files are found by id in the replicas' object lists, because a directory walk wo
 meanwhile.
 """
 
+import time
 from array import array
 from collections.abc import Callable, MutableSequence, Sequence
 from dataclasses import dataclass, field, replace
@@ -32,6 +33,8 @@ from qunfs.upkeep.server_group import READ_TOGETHER, BlockServerGroup
 
 _TOGETHER: Final = DEFAULT_LIMITS.queries_per_message_max
 _SETTLED_TOGETHER: Final = 16
+_STEP_MAX_S: Final = 20.0
+"""Longest step that counts for a pause.  A longer one has mostly waited for a server."""
 
 Progress = Callable[[str, int, int], None]
 """Progress callback, given a label, the number done and the total. With a total of 0, only the label is shown."""
@@ -56,6 +59,15 @@ class ReferenceScan:
     """Ids of removed objects that the replicas still list."""
     _has_seen_loss: bool = False
     _mistyped: list[int] = field(default_factory=list)
+    duty_percent: int = 100
+    """Share of the time in which the job works.  For the remainder, it leaves the servers to other clients."""
+    _rested_at: float = field(default_factory=time.monotonic)
+
+    async def rest(self) -> None:
+        """Pause after a step of work, for as long as ``duty_percent`` requires."""
+        if self.duty_percent < 100:
+            await trio.sleep(min(_STEP_MAX_S, time.monotonic() - self._rested_at) * (100 / self.duty_percent - 1))
+            self._rested_at = time.monotonic()
 
     async def find_files(self, on_file: OnFile, settle: bool = False) -> None:
         """Call ``on_file`` for each file that exists for the whole duration of the scan.
@@ -107,6 +119,7 @@ class ReferenceScan:
                     self._note_node(copies.name, depth, copies.sealed)
                 done += len(names)
                 self._report(f"{done} lists of blocks read")
+                await self.rest()
 
     async def paths(self, objects: Sequence[int]) -> list[str]:
         """Return a printable path for each file."""
@@ -196,6 +209,7 @@ class ReferenceScan:
                         nursery.start_soon(self._read_some, alike[start : start + _TOGETHER], on_file)
             done += len(page)
             self.progress("objects read", done, total)
+            await self.rest()
 
     async def _read_some(self, objects: list[int], on_file: OnFile) -> None:
         calls = [query_call(SUPERUSER, "attr.contents", obj) for obj in objects]

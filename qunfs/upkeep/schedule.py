@@ -9,6 +9,7 @@ JOBS: Final = ("gc", "scrub")
 _MINUTE_S: Final = 60.0
 _LATE_PERIODS: Final = 3
 _HURRIED_S: Final = 30.0
+_REPAIR_WAIT_MAX_S: Final = 3600.0
 
 
 class JobRecord(NamedTuple):
@@ -41,6 +42,18 @@ class JobRecord(NamedTuple):
         A shortage may persist, so the interval is only shortened until runs take a tenth of the time.
         """
         return min(every_s, max(_HURRIED_S, 10 * self.took_s))
+
+    def until_repair(self, every_s: float) -> float:
+        """Return the interval to use for scrubs while a loss awaits repair.
+
+        It counts from the last run, although a quick one leaves ``since`` alone.  That may have been a long full scrub.
+        """
+        wait_s = min(self.hurried(every_s), _REPAIR_WAIT_MAX_S)
+        return wait_s if self.failures else min(every_s, max(0, self.at - self.since) + wait_s)
+
+    def is_full_due(self, every_s: float, now: float) -> bool:
+        """Return whether a scrub that begins now must be a full one.  A record without a time is missing or forged."""
+        return self.due(every_s) <= now and (self.since + every_s <= now or not self.at)
 
     def late(self, every_s: float) -> float:
         """Return the time after which the lack of a successful run counts as a fault."""

@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from qunfs.blocks.client import BlockClient
-from qunfs.blocks.placing import is_gone
+from qunfs.blocks.placing import is_gone, preference
 from qunfs.protocol.model.errors import LocalError
 
 READ_TOGETHER: Final = 32
@@ -131,6 +131,32 @@ class BlockServerGroup:
             if self.source:
                 await self.source._read_any(missing)
         return found
+
+    async def read_one(self, claimed: Sequence[BlockCopies]) -> list[BlockCopies]:
+        """Like :meth:`read`, but read one copy of each block, and believe the other servers that claim to have it.
+
+        The next server replaces one whose copy is wrong or missing.  If none is left, all servers are asked.
+        """
+        shares: dict[int, list[BlockCopies]] = {}
+
+        async def ask(server: int) -> None:
+            share = shares.get(server, [])
+            for copies, sealed in zip(share, await self.blocks.get_from(server, [c.name for c in share]), strict=True):
+                if sealed is not None:
+                    copies.servers.add(server)
+                    copies.sealed = sealed
+
+        while unread := [copies for copies in claimed if copies.sealed is None and copies.servers]:
+            shares.clear()
+            for copies in unread:
+                server = min(copies.servers, key=preference(copies.name, self.quorums.n).index)
+                copies.servers.remove(server)
+                shares.setdefault(server, []).append(copies)
+            await self.each(ask, allowed_s=len(unread) * _ROUND_TRIP_S)
+        missing = [copies.name for copies in claimed if copies.sealed is None]
+        return [copies for copies in claimed if copies.sealed is not None] + (
+            await self.read(missing) if missing else []
+        )
 
     async def _read_any(self, missing: Mapping[bytes, BlockCopies]) -> None:
         """Fill in the blocks that any server has.  A cluster that has lost disks may have few servers left."""

@@ -1,0 +1,89 @@
+"""Publish how far a gc or scrub has come, for ``qunfs status`` and so that an interrupted scrub can resume.
+
+Every client can read these registers, so they hold no file names and no whole block names.
+"""
+
+import time
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
+from typing import Final
+
+import trio
+
+from qunfs.cluster.model import is_keeper
+from qunfs.driver.registers import Registers
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.upkeep import notices
+from qunfs.upkeep.reference_scan import ReferenceScan
+
+_POSITION: Final = "upkeep/scrub-position"
+_PREFIX_BYTES: Final = 4
+_PAUSED_MAX_S: Final = 7 * 86400
+"""Total length of its interruptions after which a scrub starts over.  This bounds the harm of a replayed position."""
+_EVERY_S: Final = 3.0
+_STALE_S: Final = 60.0
+_WAIT_S: Final = 5.0
+
+
+async def _read(registers: Registers, name: str, shape: Mapping[str, type]) -> notices.Notice | None:
+    notice = await notices.read(registers, name, shape)
+    return notice if notice and is_keeper(registers.cluster.client(notice["client"])) else None
+
+
+async def _post(registers: Registers, name: str, **fields: object) -> None:
+    """Try to publish a notice.  A job goes on without it."""
+    with trio.move_on_after(_WAIT_S), suppress(QunfsError):
+        await notices.post(registers, name, registers.principal.name, fields)
+
+
+@dataclass(slots=True)
+class ScrubPosition:
+    """The position of a full scrub, which has read all blocks whose names sort before ``prefix``."""
+
+    registers: Registers
+    prefix: bytes = b""
+    paused_s: int = 0
+
+    async def load(self) -> None:
+        """Adopt the position of an unfinished scrub, if there is a valid one."""
+        with trio.move_on_after(_WAIT_S), suppress(QunfsError, ValueError):
+            if saved := await _read(self.registers, _POSITION, {"prefix": str, "paused_s": int}):
+                paused_s = saved["paused_s"] + max(0, int(time.time()) - saved["at"])
+                if saved["prefix"] and paused_s < _PAUSED_MAX_S:
+                    self.prefix, self.paused_s = bytes.fromhex(saved["prefix"]), paused_s
+
+    async def save(self, name: bytes) -> None:
+        """Publish that the scrub has reached a block.  An empty name makes the next scrub start from the beginning."""
+        await _post(self.registers, _POSITION, prefix=name[:_PREFIX_BYTES].hex(), paused_s=self.paused_s)
+
+
+async def running(registers: Registers, job: str) -> notices.Notice | None:
+    """Return the progress of a job, or None unless it is running.  May raise QunfsError."""
+    notice = await _read(registers, f"upkeep/{job}-progress", {"step": str, "done": int, "total": int})
+    return notice if notice and notice["step"] and time.time() - notice["at"] < _STALE_S else None
+
+
+@asynccontextmanager
+async def publishing(registers: Registers, job: str, survey: ReferenceScan) -> AsyncIterator[None]:
+    """Publish the progress of ``survey`` regularly during the ``async with`` block."""
+    name, show, latest = f"upkeep/{job}-progress", survey.progress, {"step": "starting", "done": 0, "total": 0}
+
+    def note(step: str, done: int, total: int) -> None:
+        latest.update(step=step, done=done, total=total)
+        show(step, done, total)
+
+    async def publish() -> None:
+        while True:
+            await _post(registers, name, **latest)
+            await trio.sleep(_EVERY_S)
+
+    survey.progress = note
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(publish)
+            yield
+            nursery.cancel_scope.cancel()
+    finally:
+        with trio.move_on_after(1.0, shield=True):
+            await _post(registers, name, step="", done=0, total=0)

@@ -1,0 +1,195 @@
+"""A scrub resumes, rests and shows its progress, and a repair reads only what it needs."""
+
+import os
+import time
+from collections import Counter
+
+import pytest
+import trio
+
+from qunfs.blocks.client import BlockClient
+from qunfs.blocks.placing import preference
+from qunfs.daemons import upkeep_run
+from qunfs.driver.registers import open_registers
+from qunfs.protocol.model.errors import LocalError
+from qunfs.upkeep import job_progress, job_records, notices, reference_scan, scrubbing
+from qunfs.upkeep.schedule import JobRecord
+from tests.support.upkeep_cluster import DAY, User, record_of, total
+
+pytestmark = pytest.mark.full
+
+POSITION = "upkeep/scrub-position"
+
+
+@pytest.fixture
+def names(house, monkeypatch):
+    """Write twelve files of one block each, and return the sorted block names."""
+
+    async def write(user):
+        return sorted([(await user.write(b"%d" % i, os.urandom(99))).root[1:] for i in range(12)])
+
+    monkeypatch.setattr(scrubbing, "_PAGE", 4)
+    monkeypatch.setattr(job_records, "_RACE_S", 0.0)
+    put_position(house, "")
+    return house.do(write)
+
+
+@pytest.fixture
+def reads(monkeypatch):
+    """Count the copies of each block that servers are asked for."""
+    counts, get_from = Counter(), BlockClient.get_from
+    monkeypatch.setattr(
+        BlockClient, "get_from", lambda self, s, names: counts.update(names) or get_from(self, s, names)
+    )
+    return counts
+
+
+def with_registers(house, work):
+    async def run():
+        async with open_registers(house.cluster) as registers:
+            return await work(registers)
+
+    return trio.run(run)
+
+
+def put_position(house, prefix, **more):
+    with_registers(house, lambda r: notices.post(r, POSITION, "client-1", {"prefix": prefix, "paused_s": 0, **more}))
+
+
+async def delete(user, name, servers):
+    for server in servers:
+        await user.blocks.condemn(server, [name], time.time_ns())
+        await user.blocks.delete(server, [name], time.time_ns())
+
+
+def test_another_client_resumes_and_reports_earlier_losses(house, names, reads, monkeypatch):
+    save = job_progress.ScrubPosition.save
+
+    async def save_and_stop(self, name):
+        await save(self, name)
+        if name == names[7]:
+            raise LocalError("interrupted")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(job_progress.ScrubPosition, "save", save_and_stop)
+        house.text("contents scrub", code=1)
+    assert names[7][:5].hex().encode() not in with_registers(house, lambda r: r.read(POSITION))
+    for option in ("--quick", "--dry-run"):
+        assert house.json("contents scrub", option)["resumed"] == 0
+    house.do(delete, names[0], range(house.cluster.n))
+    reads.clear()
+    done = house.json("contents scrub", "--client", "client-2", code=4)
+    assert (done["resumed"], len(done["lost"]), sorted(reads)) == (7, 1, [names[0], *names[7:]])
+    assert house.json("contents scrub", code=4)["resumed"] == 0
+
+
+def test_a_stale_or_forged_position_is_ignored(house, names, monkeypatch):
+    put_position(house, "ffffffff", at=int(time.time()) - 4 * DAY, paused_s=4 * DAY)
+    assert house.json("contents scrub")["resumed"] == 0
+    put_position(house, "no hex")
+    assert house.json("contents scrub")["resumed"] == 0
+    put_position(house, "ffffffff")
+    monkeypatch.setattr(job_progress, "is_keeper", lambda _: False)
+    assert house.json("contents scrub")["resumed"] == 0
+
+
+def test_resuming_does_not_renew_a_position(house, names):
+    async def resume(registers):
+        await (position := job_progress.ScrubPosition(registers)).load()
+        await position.save(names[-1])
+        return await notices.read(registers, POSITION, {"paused_s": int})
+
+    put_position(house, "80", at=int(time.time()) - DAY, paused_s=DAY)
+    assert with_registers(house, resume)["paused_s"] >= 2 * DAY
+    put_position(house, "")
+
+
+def test_an_early_scrub_reads_one_copy_and_does_not_postpone_the_full_one(house, names, reads, monkeypatch):
+    duties, rest = set(), reference_scan.ReferenceScan.rest
+    monkeypatch.setattr(reference_scan.ReferenceScan, "rest", lambda self: duties.add(self.duty_percent) or rest(self))
+    monkeypatch.setattr(upkeep_run, "_has_losses", lambda *_: True)
+    monkeypatch.setattr("qunfs.upkeep.schedule._HURRIED_S", 0.0)
+    house.do(delete, names[0], preference(names[0], house.cluster.n)[:1])
+    since = record_of(house.cluster, "scrub", JobRecord(int(time.time()) - DAY)).since
+    record = upkeep_run.look(house.cluster, "client-1", "scrub")
+    assert (record.since, record.failures, duties) == (since, 0, {100})
+    assert reads == {names[0]: 2}  # One good copy, and the new one.
+    duties.clear()
+    record_of(house.cluster, "scrub", JobRecord(since - 7 * DAY))
+    assert upkeep_run.look(house.cluster, "client-1", "scrub").since > since
+    assert (sorted(reads), duties) == (names, {25})
+
+
+def test_a_forged_record_starts_a_full_scrub(house, names, reads):
+    with_registers(house, lambda registers: registers.write("upkeep/scrub", b"forged"))
+    assert upkeep_run.look(house.cluster, "client-1", "scrub").has_run
+    assert sorted(reads) == names
+
+
+def test_a_loss_is_repaired_while_the_full_scrub_runs(house, monkeypatch):
+    async def run(user):
+        async def scrub(survey, _, registers=None):
+            duties.append(survey.duty_percent)
+            if not registers:
+                repaired.set()
+            await repaired.wait()
+
+        async def with_loss(self, server):
+            return (await condition(self, server))._replace(losses=1)
+
+        duties, repaired, condition = [], trio.Event(), BlockClient.condition
+        monkeypatch.setattr(BlockClient, "condition", with_loss)
+        monkeypatch.setattr(upkeep_run, "_scrub", scrub)
+        monkeypatch.setattr(upkeep_run, "_LOSS_CHECK_S", 0.0)
+        await upkeep_run._scrub_in_full(user.survey, "client-1", object())
+        return duties
+
+    assert house.do(run) == [25, 100]
+
+
+def test_a_repair_falls_back_to_the_next_copy(house, names):
+    first, second, third = preference(names[0], house.cluster.n)[:3]
+
+    async def read(user):
+        claimed = await user.survey.holders.claims(names[:1])
+        await delete(user, names[0], [first, second])
+        return await user.survey.holders.read_one(claimed)
+
+    (copies,) = house.do(read)
+    assert (copies.servers, copies.sealed is None) == ({third}, False)
+
+
+def test_filling_a_server_reads_back_one_copy_of_a_batch(house, names, reads, monkeypatch):
+    monkeypatch.setattr(scrubbing, "_PAGE", 12)
+    server = Counter(s for name in names for s in preference(name, house.cluster.n)[:3]).most_common(1)[0][0]
+    house.json("contents scrub")
+    house.do(User.empty_server, server)
+    reads.clear()
+    assert total(house.json("contents scrub", "--quick"), "made") + 1 == reads.total() > 2
+
+
+def test_a_rest_is_three_times_the_work_at_a_quarter(monkeypatch):
+    pauses = []
+
+    async def sleep(seconds):
+        pauses.append(seconds)
+
+    survey = reference_scan.ReferenceScan(*[None] * 5, duty_percent=25, _rested_at=5.0)
+    with monkeypatch.context() as patch:
+        patch.setattr(trio, "sleep", sleep)
+        patch.setattr(time, "monotonic", lambda: 7.0)
+        trio.run(survey.rest)
+    assert pauses == [6.0]
+
+
+def test_status_shows_a_job_only_while_it_runs(house):
+    async def run(user):
+        async with open_registers(house.cluster) as registers, job_progress.publishing(registers, "scrub", user.survey):
+            user.survey.progress("blocks", 3, 8)
+            while not await job_progress.running(registers, "scrub"):
+                await trio.lowlevel.checkpoint()
+            return await trio.to_thread.run_sync(house.json, "status")
+
+    shown = house.do(run)["contents"]["running"]
+    assert [(job, one["done"], one["total"]) for job, one in shown.items()] == [("scrub", 3, 8)]
+    assert house.json("status")["contents"]["running"] == {}
