@@ -37,6 +37,11 @@ def preference(name: bytes, n: int) -> list[int]:
     return order
 
 
+def preferred(quorums: QuorumSystem, name: bytes) -> set[int]:
+    """Return the t+b+1 servers on which a block belongs."""
+    return set(preference(name, quorums.n)[: copies(quorums)])
+
+
 def is_gone(quorums: QuorumSystem, denials: int) -> bool:
     """Return whether enough servers deny having a block to conclude that it is lost.
 

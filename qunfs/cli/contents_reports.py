@@ -65,6 +65,8 @@ def tell_scrubbed(done: "ScrubResult") -> None:
     if done.snapshots:
         unpinned = f", {done.unpinned} with too few pins" * bool(done.unpinned)
         print(f"{counted(done.snapshots, 'snapshot')}: {counted(done.lost_snapshot_blocks, 'block')} lost{unpinned}")
+    if done.removed:
+        print(f"surplus copies removed: {done.removed:,}")
     if done.local_files:
         print(f"{counted(done.local_files, 'file')} with local contents and no copies; see: qunfs contents push")
     outcome = f"{done.mended} repaired, {done.short} with too few copies; {counted(len(done.lost), 'file')} lost"

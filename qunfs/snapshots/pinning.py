@@ -3,15 +3,25 @@
 A *drop* is an operator's order in cluster.toml to delete snapshots before they expire.
 """
 
-from collections.abc import Container, Sequence
+from collections.abc import Collection, Container, Sequence
 from typing import Final
 
+from qunfs.blocks import placing
 from qunfs.blocks.messages import StoreHealth
-from qunfs.cluster import FILE_NAME
+from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.times import time_text
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.protocol_numbers import PIN_MARGINS
 from qunfs.upkeep.garbage_collection import require_right_clock
 from qunfs.upkeep.server_group import BlockCopies, BlockServerGroup
+
+
+def pin_margin_s(cluster: Cluster, keep_s: float) -> int:
+    """Return how long a snapshot's pins outlast it, so that the next snapshots can rely on them.
+
+    This is an eighth of ``keep_s`` in whole hours, and at most a day.
+    """
+    return 3600 * min(max(0, int(keep_s) // (8 * 3600)), 24) if cluster.protocol >= PIN_MARGINS else 0
 
 
 class SnapshotPinner:
@@ -23,6 +33,7 @@ class SnapshotPinner:
     def __init__(self, holders: BlockServerGroup, retain: bool = False) -> None:
         self._holders, self._blocks, self._retain = holders, holders.blocks, retain
         self.conditions: Final[dict[int, StoreHealth]] = {}
+        self._short: set[bytes] = set()
 
     async def begin(self) -> None:
         """Fetch each server's status.  A server that drops snapshots after this call will refuse :meth:`enter`."""
@@ -68,18 +79,28 @@ class SnapshotPinner:
                 self._holders.left_out[server] = f"it has yet to drop snapshots: bring it the newest {FILE_NAME}"
         self._holders.require_enough()
 
-    async def pin(self, names: Sequence[bytes], until_ns: int) -> list[BlockCopies]:
-        """Pin up to NAMES_MAX blocks until ``until_ns``, and return which servers have pinned each one."""
-        found = [BlockCopies(name) for name in names]
+    async def pin(self, names: Sequence[bytes], until_ns: int, suspects: Collection[int] = ()) -> list[BlockCopies]:
+        """Pin up to NAMES_MAX blocks until ``until_ns``, and return which servers have pinned each one.
 
-        async def ask(server: int) -> None:
-            for copies, has in zip(found, await self._blocks.pin(server, names, until_ns, self._retain), strict=True):
+        If all preferred servers pin a block, and none is among the ``suspects``, the other servers are not asked, so
+        that their pins can expire.  RETAIN goes to all servers, since it also protects their catalog rows.
+        """
+        homes = {name: placing.preferred(self._holders.quorums, name) for name in names}
+        found: dict[bytes, set[int]] = {name: set() for name in names}
+
+        async def ask(server: int, share: list[bytes]) -> None:
+            for name, has in zip(share, await self._blocks.pin(server, share, until_ns, self._retain), strict=True):
                 if has:
-                    copies.servers.add(server)
+                    found[name].add(server)
 
-        await self._holders.each(ask)
+        # A server spares only the blocks that it lacked at the last PIN, so each PIN names all that are still short.
+        everywhere = homes if self._retain else self._short
+        await self._holders.each(lambda s: ask(s, [n for n in homes if s in homes[n] or n in everywhere]), 1.0)
+        self._short = {name for name in homes if not homes[name] <= found[name].difference(suspects)}
+        if self._short:
+            await self._holders.each(lambda server: ask(server, sorted(self._short)))
         self._holders.require_enough()
-        return found
+        return [BlockCopies(name, found[name]) for name in names]
 
     def is_safe(self, copies: BlockCopies) -> bool:
         """Return whether more than t servers have pinned a block, so that at least one of them is not faulty."""

@@ -6,7 +6,7 @@ This is how a new or emptied block server gets its blocks, pins and catalog rows
 import sqlite3
 import time
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from typing import Final
 
@@ -20,7 +20,7 @@ from qunfs.objects.state import ROOT_ROW
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.snapshots.catalog import Catalog, Snapshot
-from qunfs.snapshots.pinning import SnapshotPinner
+from qunfs.snapshots.pinning import SnapshotPinner, pin_margin_s
 from qunfs.snapshots.table import ID_BYTES, parse_node_untrusted
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.scrubbing import Scrub, ScrubResult
@@ -96,7 +96,7 @@ class _SnapshotScrubber:
         self._db.execute("PRAGMA journal_mode = OFF")
         self._db.execute("CREATE TABLE block (depth, name, UNIQUE (name, depth))")
         self._visited = 0
-        """Row id of the last visited block in the ``block`` table, which serves as the work queue."""
+        """Number of visited blocks.  Between levels, these are the first rows of ``block``, which is the work queue."""
         self.unprotected = 0
 
     def close(self) -> None:
@@ -118,7 +118,7 @@ class _SnapshotScrubber:
         Snapshots that lacked blocks from the start are scrubbed in a separate pass.  Otherwise their known losses could
         hide damage to other snapshots that share those blocks.
         """
-        snapshots, done = sorted(snapshots, key=lambda one: one.until_ns, reverse=True), self._scrub.done
+        snapshots, done = sorted(snapshots, key=self._pin_date_of, reverse=True), self._scrub.done
         for were_whole in (True, False):
             self._db.execute("DELETE FROM block")
             self._visited = 0
@@ -139,18 +139,25 @@ class _SnapshotScrubber:
         self._add(
             [(0, snapshot.listing.name), (_TABLE_DEPTH_OFFSET + snapshot.head.depth, bytes.fromhex(snapshot.head.top))]
         )
-        query = "SELECT rowid, depth, name FROM block WHERE rowid > ? ORDER BY rowid LIMIT ?"
         useless: Counter[int] = Counter()
-        while page := self._db.execute(query, (self._visited, NAMES_MAX)).fetchall():
-            self._visited = page[-1][0]
+        for page in self._unvisited():
             await self._keeper.require_no_drop()
-            lost = await self._keep(list({name for _, _, name in page}), self._expiry_of(snapshot))
-            useless.update(depth for _, depth, name in page if name in lost)
-            nodes = [(depth, name) for _, depth, name in page if depth and name not in lost]
+            lost = await self._keep(sorted({name for _, name in page}), self._pin_date_of(snapshot))
+            useless.update(depth for depth, name in page if name in lost)
+            nodes = [(depth, name) for depth, name in page if depth and name not in lost]
             for start in range(0, len(nodes), READ_TOGETHER):
                 useless.update(await self._open(nodes[start : start + READ_TOGETHER]))
             self._survey.progress(f"{self._visited} blocks of snapshots", 0, 0)
         return useless.total(), max(useless, default=0) < _TABLE_DEPTH_OFFSET
+
+    def _unvisited(self) -> Iterator[list[Block]]:
+        """Yield pages of the queued blocks, each level in name order, in which servers write pins most cheaply."""
+        query = "SELECT depth, name FROM block WHERE rowid > ? ORDER BY +name"  # The + avoids a scan of all names.
+        while page := (level := self._db.execute(query, (self._visited,))).fetchmany(NAMES_MAX):
+            while page:
+                self._visited += len(page)
+                yield page
+                page = level.fetchmany(NAMES_MAX)
 
     async def _keep(self, names: list[bytes], until_ns: int) -> set[bytes]:
         """Replicate and pin the named blocks, and return the lost ones.  A dry run only checks them."""
@@ -171,7 +178,8 @@ class _SnapshotScrubber:
 
     async def _short_of_pins(self, names: list[bytes], until_ns: int) -> list[BlockCopies]:
         wanted = placing.copies(self._holders.quorums)
-        return [copies for copies in await self._keeper.pin(names, until_ns) if len(copies.servers) < wanted]
+        found = await self._keeper.pin(names, until_ns, self._scrub.done.troubles())
+        return [copies for copies in found if len(copies.servers) < wanted]
 
     async def _open(self, nodes: Sequence[Block]) -> list[int]:
         """Queue the children of the given tree nodes, and return the depths of the nodes that cannot be read."""
@@ -208,9 +216,14 @@ class _SnapshotScrubber:
             for server in lacking - able if until_ns > time.time_ns() + _CLOCK_SKEW_NS else ():
                 self._scrub.done.servers[server].trouble = f"it does not list snapshot {snapshot.id}: {_CROWDED}"
 
-    def _expiry_of(self, snapshot: Snapshot) -> int:
+    def _pin_date_of(self, snapshot: Snapshot) -> int:
+        """Return when a snapshot's pins must end.  Later snapshots rely on the margin, also at a replaced server."""
+        return self._expiry_of(snapshot, pin_margin_s(self._holders.blocks.cluster, snapshot.head.keep_s))
+
+    def _expiry_of(self, snapshot: Snapshot, margin_s: int = 0) -> int:
         """Return a snapshot's expiry time, capped by ``keep_max``, which may have been lowered since it was taken."""
-        return min(snapshot.until_ns, time.time_ns() + int(self._holders.blocks.cluster.times.keep_max_s * 1e9))
+        latest_ns = time.time_ns() + int(self._holders.blocks.cluster.times.keep_max_s * 1e9)
+        return min(snapshot.until_ns + margin_s * 10**9, latest_ns)
 
 
 def _children_of(plain: bytes, depth: int) -> list[Block]:

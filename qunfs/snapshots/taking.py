@@ -3,7 +3,7 @@
 The steps are to update the local copy of all metadata (the *mirror*), store it as a tree of blocks (the *table*), pin
 all blocks, and only then add the header block to the block servers' catalogs.  This order ensures that a listed
 snapshot is fully pinned, even if the process is killed at any point.  An unchanged leaf of the table is neither rebuilt
-nor pinned again if it belongs to an earlier snapshot of this mirror that expires no sooner than the new one.
+nor pinned again if an earlier snapshot of this mirror has pinned it until the new one expires.
 """
 
 import sqlite3
@@ -32,7 +32,7 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.protocol_numbers import MIRRORS
 from qunfs.scan.throttle import Throttle
 from qunfs.snapshots.catalog import FORMAT, Catalog, Snapshot, SnapshotHeader
-from qunfs.snapshots.pinning import SnapshotPinner
+from qunfs.snapshots.pinning import SnapshotPinner, pin_margin_s
 from qunfs.snapshots.rows import RowSorter
 from qunfs.snapshots.table import ID_BYTES, Row, TableBuilder
 from qunfs.upkeep.reference_scan import ReferenceScan
@@ -98,7 +98,7 @@ class SnapshotCreator:
         self._survey, self._holders = survey, survey.holders
         self._keeper, self._scrub = SnapshotPinner(survey.holders), Scrub(survey, quick=True)
         self._unstored: dict[bytes, bytes] = {}
-        self._unstored_bytes = self._new_bytes = self._stored_rows = 0
+        self._unstored_bytes = self._new_bytes = self._stored_rows = self._margin_ns = 0
         self._keep_s, self._label, self._began_ns = 0.0, "", 0
         self._taken: SnapshotResult | None = None
 
@@ -110,6 +110,7 @@ class SnapshotCreator:
         self._keep_s, self._label, self._began_ns = keep_s, label, time.time_ns()
         await self._begin(keep_s)
         cluster = self._holders.blocks.cluster
+        self._margin_ns = int(min(pin_margin_s(cluster, keep_s), cluster.times.keep_max_s - keep_s) * 1e9)
         if cluster.protocol < MIRRORS:
             return await self._from_walk(still_s)
         try:
@@ -173,8 +174,8 @@ class SnapshotCreator:
                 await self._add_rows(builder, mirror.rows(start, stop), until_ns)
         read = DumpStats(True, mirror.totals["directories"], mirror.totals["files"])
         taken = await self._finish(builder, until_ns, read, mirror.totals["size"], mirror.totals["local_files"])
-        head = taken.snapshot.listing.name
-        leaves = [(key, reused.get(key) or _ReusableLeaf(name, head, until_ns, drops)) for key, name in builder.leaves]
+        head, pin_ns = taken.snapshot.listing.name, until_ns + self._margin_ns
+        leaves = [(key, reused.get(key) or _ReusableLeaf(name, head, pin_ns, drops)) for key, name in builder.leaves]
         mirror.set_spans([(key, msgpack.packb(leaf)) for key, leaf in leaves])
         mirror.touch([obj.to_bytes(ID_BYTES) + ROOT_ROW for obj in self._survey.inventory.hurt(-1)])
         return taken
@@ -205,7 +206,7 @@ class SnapshotCreator:
     ) -> SnapshotResult:
         depth, top = builder.finish()
         await self._store_nodes(until_ns)
-        await self._pin_contents(until_ns)
+        await self._pin_contents(until_ns + self._margin_ns)
         hurt = self._survey.inventory.hurt(-1)
         times = (self._began_ns, int(self._keep_s), until_ns)
         counts = (read.directories, read.files, min(size, _SIZE_MAX))
@@ -230,6 +231,7 @@ class SnapshotCreator:
 
     async def _store_nodes(self, until_ns: int) -> None:
         """Pin the queued metadata blocks, upload those with too few copies, and pin the uploaded ones again."""
+        until_ns += self._margin_ns
         found = await self._keeper.pin(list(self._unstored), until_ns)
         short = [copies for copies in found if len(copies.servers) < placing.copies(self._holders.quorums)]
         for copies in short:

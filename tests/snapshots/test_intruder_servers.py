@@ -184,7 +184,7 @@ async def test_snapshot_outlasts_new_servers_if_its_copies_are_deleted_before_th
     await remove(servers)
 
     async def delete(client: str, server: int, request: Request) -> None:
-        if client == UPKEEP and asks(request, Verb.PIN) and request.time_ns == good.until_ns:
+        if client == UPKEEP and asks(request, Verb.PIN) and request.time_ns >= good.until_ns:
             await forger.wipe(server, [block])
 
     servers.before = delete
@@ -311,6 +311,26 @@ async def test_prolonged_snapshot_outlasts_its_first_date_with_its_time(servers:
     await wipe_all(servers)
     (later,) = await servers.catalog().snapshots()
     assert (later.listing[:2], later.until_ns > good.until_ns + 12 * DAY_NS) == (good.listing[:2], True)
+    assert await is_readable(servers, good)
+
+
+async def test_surplus_of_an_outage_goes_when_its_pins_expire(servers: Servers) -> None:
+    block = await write(servers)
+    absent, second, third, spare, *_ = placing.preference(block, servers.cluster.n)
+    servers.down = {absent}
+    servers.replace(absent)
+    await servers.scrub()
+    await servers.take()
+    servers.down = set()
+    assert (await servers.scrub()).removed == 0
+    await prolong(servers, good := await servers.take())
+    await servers.scrub()
+    assert servers.answerers[spare].store.is_pinned(block)
+    servers.behind_ns[:] = [-9 * DAY_NS] * servers.cluster.n
+    assert not (await servers.scrub()).undone()
+    assert {server for server in servers.all if servers.answerers[server].store.has(block)} == {absent, second, third}
+    assert all(one.store.has(good.listing.name) for one in servers.answerers)
+    await wipe_all(servers)
     assert await is_readable(servers, good)
 
 

@@ -3,8 +3,10 @@
 import io
 import shutil
 import sqlite3
+import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -134,6 +136,27 @@ async def test_a_snapshot_that_outlasts_the_earlier_ones_pins_everything(scene: 
     await scene.snapshot(2)
     scene.require_pins(await scene.snapshot(30))
     assert not scene.read
+
+
+async def test_an_unchanged_snapshot_that_is_kept_equally_long_pins_no_file(scene: MirroredTree) -> None:
+    first = await scene.snapshot(7)
+    scene.require_pins(second := await scene.snapshot(7))
+    assert not scene.pinned.intersection(scene.contents)
+    assert first.until_ns < second.until_ns <= time.time_ns() + 7 * DAY_S * 10**9
+
+
+async def test_no_snapshot_relies_on_a_margin_that_older_scrubs_omit(scene: MirroredTree) -> None:
+    scene.cluster = replace(scene.cluster, protocol=14)
+    await scene.snapshot(7)
+    await scene.snapshot(7)
+    assert scene.pinned.issuperset(scene.contents)
+
+
+async def test_a_scrub_restores_the_margin_that_the_next_snapshot_relies_on(scene: MirroredTree) -> None:
+    await scene.snapshot(7)
+    scene.answerers[0].store._pins.forget(scene.contents)
+    await scene.scrub()
+    scene.require_pins(await scene.snapshot(7))
 
 
 @pytest.mark.parametrize("event", ["drop", "loss", "unlisted"])

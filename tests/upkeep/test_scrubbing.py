@@ -31,6 +31,15 @@ def test_an_emptied_server_is_filled(house: UpkeepCluster) -> None:
     assert "4 blocks, 0 with too few copies" in house.text("status")
 
 
+def test_surplus_goes_only_once_a_liar_is_replaced(house: UpkeepCluster) -> None:
+    with house.liar(written(house), "wrong"):
+        made = total(house.json("contents scrub", code=4), "made")
+        assert made > 0 == house.json("contents scrub", code=4)["removed"]
+    assert house.json("contents scrub")["removed"] >= made
+    assert total(house.collect_at_once(), "named") == 3 * 4
+    assert house.do(User.read, b"file") == DATA
+
+
 def test_fsck_counts_copies_and_names_lost_files(house: UpkeepCluster) -> None:
     def faults(*more: str) -> list[tuple[str, str, str]]:
         found = house.json("fsck", *more, code=4)["faults"]

@@ -24,6 +24,8 @@ VOLUME_CHARGES: Final = 15
 """The protocol from which gc tells the block servers in which volume each block is used."""
 ALLOWANCE_REFUSALS: Final = 15
 """The protocol from which a BUSY reply says if the growth limit is its reason."""
+PIN_MARGINS: Final = 15
+"""The protocol from which snapshots and scrubs pin blocks beyond a snapshot's expiry date."""
 PROTOCOL: Final = 15
 """The newest protocol that this release supports."""
 OLDEST: Final = FIRST

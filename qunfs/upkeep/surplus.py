@@ -1,0 +1,54 @@
+"""Remove the copies of a block that are not on its preferred servers (docs/internals/blocks.md, surplus copies)."""
+
+from collections import defaultdict
+from collections.abc import Container, Sequence
+
+from qunfs.blocks import placing
+from qunfs.blocks.client import BlockClient
+from qunfs.upkeep.server_group import BlockCopies, BlockServerGroup
+
+
+async def remove_surplus(holders: BlockServerGroup, verified: Sequence[BlockCopies], suspects: Container[int]) -> int:
+    """Remove the unpinned surplus copies of blocks that were just read from all servers, and return their number.
+
+    A block keeps all its copies unless each preferred server has served it and is not among the ``suspects``.
+    """
+    blocks, removed = holders.blocks, list[bool]()
+    preferred = {copies.name: placing.preferred(holders.quorums, copies.name) for copies in verified}
+    surplus: defaultdict[int, list[bytes]] = defaultdict(list)
+    for copies in verified:
+        if _is_complete(copies, preferred[copies.name], suspects):
+            for server in copies.servers - preferred[copies.name]:
+                surplus[server].append(copies.name)
+    marked: dict[int, tuple[list[bytes], int]] = {}
+    confirmed: defaultdict[bytes, set[int]] = defaultdict(set)
+
+    async def mark(server: int) -> None:
+        if names := surplus[server]:
+            names = [name for name, pin in zip(names, await blocks.pinned(server, names), strict=True) if not pin]
+            await blocks.condemn(server, names, (await blocks.usage(server)).now_ns)
+            marked[server] = names, (await blocks.usage(server)).now_ns
+
+    async def confirm(server: int) -> None:
+        wanted = {name for names, _ in marked.values() for name in names if server in preferred[name]}
+        for name in await _unmark(blocks, server, sorted(wanted)):
+            confirmed[name].add(server)
+
+    async def delete(server: int) -> None:
+        names, marked_ns = marked.get(server, ([], 0))
+        removed.extend(await blocks.delete(server, [n for n in names if confirmed[n] == preferred[n]], marked_ns))
+
+    if surplus and blocks.cluster.resize is None:
+        for step in (mark, confirm, delete):
+            await holders.each(step, allowed_s=1.0)
+    return sum(removed)
+
+
+def _is_complete(copies: BlockCopies, preferred: set[int], suspects: Container[int]) -> bool:
+    return all(server in copies.servers and server not in suspects for server in preferred)
+
+
+async def _unmark(blocks: BlockClient, server: int, names: Sequence[bytes]) -> list[bytes]:
+    """Unmark blocks, so that no running gc can delete them, and return those that the server still has."""
+    await blocks.pardon(server, names)
+    return [name for name, has in zip(names, await blocks.has(server, names), strict=True) if has]
