@@ -21,13 +21,14 @@ class LostDataRecord:
         self._index, self._clock = index, clock
         self._noticed_ns = index.losses()
         """Map from the name of each damaged block to the time of detection, or 0 once a scrub has handled it."""
+        self._unhandled = {name: at for name, at in self._noticed_ns.items() if at}
 
     def __contains__(self, name: bytes) -> bool:
         return name in self._noticed_ns
 
     def count(self) -> int:
         """Return the number of losses that no scrub has handled yet."""
-        return sum(map(bool, self._noticed_ns.values()))
+        return len(self._unhandled)
 
     def note(self, what: str, name: bytes = _UNKNOWN, level: int = logging.ERROR) -> None:
         """Record and log a loss.  ``name`` is the name of the damaged block, if known."""
@@ -45,7 +46,7 @@ class LostDataRecord:
         Blocks that are still damaged stay in the set, but :meth:`count` no longer includes them.
         """
         now = self._clock()
-        self._set({name: 0 for name, at in self._noticed_ns.items() if 0 < at < began_ns or at > now})
+        self._set({name: 0 for name, at in self._unhandled.items() if at < began_ns or at > now})
 
     def _set(self, changes: dict[bytes, int | None]) -> None:
         for name, at in changes.items():
@@ -53,6 +54,10 @@ class LostDataRecord:
                 del self._noticed_ns[name]
             else:
                 self._noticed_ns[name] = at
+            if at:
+                self._unhandled[name] = at
+            else:
+                self._unhandled.pop(name, None)
         if changes:
             with contextlib.suppress(sqlite3.OperationalError):
                 self._index.save_losses(changes)

@@ -37,6 +37,7 @@ _GROUP_MAX: Final = 32
 _GROUP_S: Final = 0.05
 """Maximum time by which a sync is delayed for a PUT that announces more PUTs."""
 _SEGMENT_CHECK_S: Final = 60.0
+"""Pause between rounds of checking the segment files.  A large store's round takes one step each ``LOOK_S``."""
 _OTHER_SERVER: Final = Client(0, "a server", b"", rights="ro", squash="all")
 """The client rights given to another server that queries the status.
 
@@ -95,6 +96,8 @@ class BlockService:
             self._check_segments_at = time.monotonic() + _SEGMENT_CHECK_S
             with contextlib.suppress(OSError, sqlite3.OperationalError):  # Disk errors are reported when a PUT fails.
                 self._answerer.store.condition()
+                if self._answerer.store.next_checked:
+                    self._check_segments_at = time.monotonic() + LOOK_S
 
     def figures(self) -> dict[str, Any]:
         """Return the usage and request counts that the replica publishes in its metrics."""

@@ -52,7 +52,8 @@ OVERDRAFT_BYTES: Final[dict[int, int]] = {
 }
 """Bytes by which each class of PUT may exceed a quota or use the disk's reserve."""
 
-
+_SEGMENTS_PER_CHECK: Final = 512
+"""Number of segment files that one health query checks, in rotation.  That takes about 3 ms."""
 _DATABASES: Final = (index.FILE_NAME, pins.FILE_NAME)
 
 T = TypeVar("T")
@@ -125,6 +126,8 @@ class BlockStore:
         """Bytes taken from the disk's reserved space since a block last fitted without using that space."""
         self._least_excess: dict[int, tuple[int, int]] = {}
         """Map from a client to its quota, and the least by which it has exceeded that quota at any PUT."""
+        self.next_checked = 0
+        """The segment at which the next health query resumes the check of the files, or 0 after a complete round."""
         self._cut_to_segments()
         self._recover()
         self._allocate_ballast()
@@ -198,7 +201,7 @@ class BlockStore:
         """Check for deleted or truncated files, and return the server's health report."""
         self._folder.require(*_DATABASES)
         self._catch_up()
-        self._cut_to_segments()
+        self._check_some_segments()
         if (notice := self._directory / LOSS_NOTICE).exists():
             self.losses.note(f"the replica is rebuilt, so {self._directory} may lack blocks", level=logging.WARNING)
             notice.unlink()
@@ -389,6 +392,17 @@ class BlockStore:
         """Return whether a block is protected from deletion: it is pinned, or was missing at some client's last PIN."""
         is_awaited = any(name in names for names in self._awaited.values())
         return is_awaited or is_spared(self._pins.until(name), before_ns, self._clock())
+
+    def _check_some_segments(self) -> None:
+        """Check the next segment files in rotation, and all of them if one has lost data.
+
+        The newest is always checked, because PUTs would otherwise keep going to a deleted file.
+        """
+        wanted = self._index.lengths(self.next_checked, _SEGMENTS_PER_CHECK)
+        self.next_checked = max(wanted) + 1 if len(wanted) == _SEGMENTS_PER_CHECK else 0
+        wanted |= self._index.lengths((self._log.end - 1) // SEGMENT_BYTES, 1)
+        if any(self._log.length(segment) < length for segment, length in wanted.items()):
+            self._cut_to_segments()
 
     def _cut_to_segments(self) -> None:
         """Record a loss if segment files are missing or too short, and remove their lost blocks from the index."""

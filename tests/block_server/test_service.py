@@ -7,6 +7,7 @@ from unittest.mock import Mock
 import pytest
 
 from qunfs import cluster
+from qunfs.block_server.log import SEGMENT_BYTES
 from qunfs.block_server.request_handler import RequestHandler, may_ask
 from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore
@@ -31,6 +32,22 @@ def test_a_put_is_acknowledged_after_its_sync(made, tmp_path, monkeypatch):
     service.step()
     service.reactor.close()
     assert events == ["synced", bytes((PUT, Status.OK))]
+
+
+def test_a_round_of_segment_checks_continues_without_requests(made, tmp_path, monkeypatch):
+    monkeypatch.setattr("qunfs.block_server.store._SEGMENTS_PER_CHECK", 1)
+    monkeypatch.setattr("qunfs.block_server.service.LOOK_S", 0)
+    store = BlockStore(tmp_path, made.identity, durable=False)
+    for segment, (name, block) in enumerate(blocks_of(0, 4).items()):
+        store._log.end = segment * SEGMENT_BYTES
+        store.put(name, block, 1)
+    service = BlockService(made, 0, RequestHandler(store, made.quorums))
+    os.unlink(tmp_path / "00000002.segment")
+    service._check_segments_at = 0
+    for _ in range(3):
+        service.step()
+    service.reactor.close()
+    assert store.losses.count() == 1
 
 
 @pytest.mark.parametrize("limit", [{"rights": "ro"}, {"squash": "root"}, {"uids": (1, 99)}, {"gids": (1, 99)}])
