@@ -29,6 +29,15 @@ _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS row (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS span (first BLOB PRIMARY KEY, memo BLOB) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS state (packed BLOB);
+CREATE TEMP TABLE reaped (id BLOB PRIMARY KEY, servers) WITHOUT ROWID;
+"""
+_REAPED: Final = "INSERT INTO reaped VALUES (?1, 1 << ?2) ON CONFLICT (id) DO UPDATE SET servers = servers | (1 << ?2)"
+_FORGET_REAPED: Final = """
+DELETE FROM copied WHERE id IN (SELECT id FROM reaped WHERE exceeds_malevolent(servers)) AND version = ?
+"""
+_FORGET_LISTED_TOMBSTONES: Final = """
+DELETE FROM listed WHERE version = ?1
+AND substr(coalesce((SELECT min(key) FROM row WHERE key >= listed.id), x''), 1, length(id)) IS NOT id
 """
 _TOUCH: Final = "UPDATE span SET memo = NULL WHERE first = (SELECT max(first) FROM span WHERE first <= ?)"
 _END: Final = b"\xff"
@@ -60,6 +69,15 @@ def _sum_of_entries(rows: dict[bytes, bytes]) -> int:
     return sum(unpack_entry(value).obj for key, value in rows.items() if key.startswith(ENTRY_ROWS, ID_BYTES))
 
 
+class _Progress(CopyProgress):
+    """The mirror's record of versions, which also notes who has listed each tombstone during this run."""
+
+    def take_listed(self, server: int, rows: bytes) -> None:
+        starts = [at for at in range(0, len(rows), OBJECT_BYTES) if rows.startswith(DEAD, at + ID_BYTES)]
+        self.db.executemany(_REAPED, [(rows[at : at + ID_BYTES], server) for at in starts])
+        super().take_listed(server, rows)
+
+
 class Mirror(Copier):
     """A copy of the rows of all files and directories, keyed by object id and row key.
 
@@ -72,9 +90,10 @@ class Mirror(Copier):
     needs_all_pages = True
 
     def __init__(self, quorums: QuorumSystem, show: Callable[[str], None], path: str = "") -> None:
-        super().__init__(quorums, CopyProgress(path, is_durable=False), show)
+        super().__init__(quorums, _Progress(path, is_durable=False), show)
         self._db = self._notes.db
         self._db.executescript(_SCHEMA)
+        self._db.create_function("exceeds_malevolent", 1, lambda mask: quorums.exceeds_malevolent(mask % (1 << 64)))
         self.totals: Counter[str] = Counter()
         """Running totals: the counts of ``directories``, ``files`` and ``local_files``, and the files' ``size``.
 
@@ -91,6 +110,7 @@ class Mirror(Copier):
 
     def save(self) -> None:
         """Write the change feed cursors, totals and other state that the next run needs to continue."""
+        self._forget_tombstones()
         lists = []
         for server, cursor in enumerate(self.listener.cursors):
             unconfirmed = self._notes.listed_by(server, _UNCONFIRMED_MAX)
@@ -99,6 +119,14 @@ class Mirror(Copier):
         packed = msgpack.packb((lists, self._bases, self._leases, totals))
         with self._db:
             self._db.execute("REPLACE INTO state (rowid, packed) VALUES (1, ?)", (packed,))
+        free, pages = self._db.execute("SELECT * FROM pragma_freelist_count, pragma_page_count").fetchall()[0]
+        if 4 * free > pages:  # Each run hashes the whole file.
+            self._db.execute("VACUUM")
+
+    def _forget_tombstones(self) -> None:
+        """Forget the tombstones of objects that have no rows here.  Later passes need not know them."""
+        self._db.execute(_FORGET_REAPED, (DEAD,))
+        self._db.execute(_FORGET_LISTED_TOMBSTONES, (DEAD,))
 
     def close(self) -> None:
         self._notes.close()

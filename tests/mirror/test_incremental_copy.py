@@ -178,6 +178,48 @@ def test_a_tombstone_needs_no_query(scene: MirrorScene) -> None:
     assert (scene.update(), scene.admin.reads, rows_in(scene.mirror, A)) == (True, [], {})
 
 
+def _list_tombstones(scene: MirrorScene, listers, objects) -> None:
+    rows = dict.fromkeys(listers, b"".join(obj.to_bytes(ID_BYTES) + DEAD for obj in objects))
+    scene.admin.tale = lambda server, news: news._replace(rows=news.rows + rows.pop(server, b""))
+
+
+@pytest.mark.parametrize("listers", [range(5), [0]], ids=["all", "restarted"])
+def test_the_file_does_not_grow_with_tombstones(scene: MirrorScene, tmp_path: Path, listers) -> None:
+    scene.write(A)
+    scene.update()
+    scene.reopen()
+    size = (tmp_path / "mirror.db").stat().st_size
+    _list_tombstones(scene, listers, range(LARGE + 1, LARGE + 1 + ROWS_MAX))
+    assert scene.update()
+    scene.reopen()
+    assert (tmp_path / "mirror.db").stat().st_size == size
+    assert (scene.update(), scene.admin.reads, scene.is_mirrored(A)) == (True, [], True)
+
+
+def test_a_removed_object_is_forgotten_once_it_is_reaped(scene: MirrorScene) -> None:
+    scene.write(A)
+    scene.write(A, removed=A)
+    _list_tombstones(scene, [0], [A])
+    scene.update()
+    scene.reopen()
+    assert scene.mirror._notes.version_of(A) == DEAD
+    scene.bury(A)
+    scene.update()
+    scene.reopen()
+    assert scene.mirror._notes.version_of(A) == ZERO_TIMESTAMP.pack()
+
+
+def test_a_tombstone_of_a_copied_object_is_saved_until_it_is_confirmed(scene: MirrorScene) -> None:
+    scene.write(A)
+    scene.update()
+    for server in (0, 1):
+        assert rows_in(scene.mirror, A)
+        _list_tombstones(scene, [server], [A])
+        scene.update()
+        scene.reopen()
+    assert rows_in(scene.mirror, A) == {}
+
+
 def _news(log: ChangeLog, cursor: bytes):
     return log.news(cursor, 1, lambda after: [] if any(after) else [b"*"], lambda key: key)
 
@@ -477,7 +519,7 @@ def test_unconfirmed_listings_are_saved(scene: MirrorScene) -> None:
 
 
 def test_a_liar_cannot_fill_the_file(scene: MirrorScene) -> None:
-    rows = (obj.to_bytes(ID_BYTES) + DEAD for obj in count(A))
+    rows = (obj.to_bytes(ID_BYTES) + ZERO_TIMESTAMP._replace(time=9).pack() for obj in count(A))
     scene.admin.tale = lambda server, news: (
         news if server else news._replace(rows=b"".join(next(rows) for _ in range(ROWS_MAX)))
     )

@@ -59,6 +59,8 @@ class MirroredLedgers(Ledgers):
         self.large = [obj for obj in self.objects if chance.random() < 0.25]
         self._known_before: dict[Work, dict[int, int | None]] = {}
         self._cuts: list[Cut] = []
+        self._gone: set[int] = set()
+        """The ledgers that a mirror has seen removed.  It may forget their tombstones afterwards."""
 
     def begin(self, objects: Sequence[int]) -> Work:
         work = super().begin(objects)
@@ -68,7 +70,8 @@ class MirroredLedgers(Ledgers):
     def mirrored(self, work: Work, mirror: Mirror, is_moment: bool) -> None:
         """Check a mirror as if it were a query's answer, and keep it for :meth:`judge` if it claims one moment."""
         rows = {obj: rows_in(mirror, obj) for obj in self.objects}
-        cut = {obj: None if mirror._notes.version_of(obj) == DEAD else entries(rows[obj]) for obj in self.objects}
+        self._gone |= {obj for obj in self.objects if mirror._notes.version_of(obj) == DEAD}
+        cut = {obj: None if obj in self._gone and not rows[obj] else entries(rows[obj]) for obj in self.objects}
         self.fetched(work, list(cut.values()))
         if is_moment:
             self._cuts.append(cut)

@@ -54,6 +54,23 @@ def the_mirror_queries_tombstones() -> None:
     returns(CopyProgress.listers_of, 0)
 
 
+@mutant("tombstones are not saved", FILE, f"{TESTS}the_file_does_not_grow_with_tombstones")
+def the_mirror_saves_tombstones() -> None:
+    """The file grows with every object that was ever removed."""
+    returns(Mirror._forget_tombstones, None)
+
+
+@mutant(
+    "tombstones of copied objects are saved",
+    FILE,
+    f"{TESTS}a_tombstone_of_a_copied_object_is_saved_until_it_is_confirmed",
+)
+def the_mirror_saves_no_tombstone() -> None:
+    """A removed file stays in snapshots."""
+    assert namespace._FORGET_LISTED_TOMBSTONES
+    namespace._FORGET_LISTED_TOMBSTONES = "DELETE FROM listed WHERE version = ?"
+
+
 @mutant("b+1 replicas agree on a difference", LARGE, f"{TESTS}a_liar_cannot_forge_a_difference")
 def one_server_is_believed_about_rows() -> None:
     """A liar writes names into a copy."""
