@@ -116,7 +116,7 @@ class Limits:
     """
 
     versions_kept_for_others: int = 1024
-    """Number of versions kept per object while a peer is fetching a large object.
+    """Number of versions kept of a large object, and of any object while a peer is fetching a large one.
 
     The peer fetches one version in chunks, and has to start over if that version is dropped.
     """

@@ -42,6 +42,7 @@ class HeldObject:
         "head",
         "header_key",
         "history",
+        "is_large",
         "keys",
         "lies",
         "memo",
@@ -54,6 +55,7 @@ class HeldObject:
         "rows",
         "stored",
         "tree",
+        "unmeasured",
         "used",
     )
 
@@ -89,6 +91,10 @@ class HeldObject:
         """True if the object has unwritten changes."""
         self.used = False
         """True if a request has opened the object since it was last considered for eviction."""
+        self.is_large: bool | None = None
+        """True once the state has been found large enough to keep more versions, or None if it was never measured."""
+        self.unmeasured = 0
+        """Bytes of versions added since the state was last measured, which bound its growth."""
         self.take(history)
 
     def take(self, history: ReplicaHistory) -> None:

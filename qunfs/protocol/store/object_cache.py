@@ -43,7 +43,7 @@ from qunfs.protocol.store.layout import (
 from qunfs.protocol.store.loading import are_all_plain, load
 from qunfs.protocol.store.version_tree import (
     Version,
-    compose,
+    compose_into,
     inverse,
     path,
     record_answer,
@@ -207,9 +207,9 @@ class ObjectCache:
         undo, redo = path(start, end)
         changes: Changes = {}
         for version in undo:
-            changes = compose(changes, inverse(self._changes_of(known, version)))
+            compose_into(changes, inverse(self._changes_of(known, version)))
         for version in redo:
-            changes = compose(changes, self._changes_of(known, version))
+            compose_into(changes, self._changes_of(known, version))
         return changes
 
     def _changes_of(self, known: HeldObject, version: Version) -> Changes:

@@ -1,6 +1,7 @@
 """The store's middle layer: prune surplus versions, compact idle objects, and replace removed objects by tombstones.
 
-Surplus versions are pruned during logged calls, so pruning must depend only on the rows and the log.  Compacting an
+Surplus versions are pruned during logged calls, so pruning must depend only on the rows and the log.  The extra
+versions of large objects are the exception: once one is kept, the log tells replay to prune nothing.  Compacting an
 idle object (letting it *rest*) is not logged.  It takes effect at a checkpoint, and only for objects that the log does
 not mention.
 """
@@ -55,6 +56,8 @@ from qunfs.protocol.store.version_tree import (
 NO_CHANGES: Final[FlatChanges] = []
 BYTES_PER_KEPT: Final = 32 * 1024
 """Byte budget for an object's superseded versions, per version that may be kept.  Log replay depends on it."""
+LARGE_BYTES: Final = 64 * 1024
+"""Size of a state above which its object keeps more versions, so that a lagging replica need not fetch all of it."""
 _OLD_BYTES_WHEN_IDLE: Final = 64 * 1024
 """Bytes of old versions that a large idle object keeps, so that a slightly lagging replica need not fetch all of it."""
 _REMOVED_AT_ONCE: Final = 64
@@ -70,6 +73,9 @@ class PruningObjectCache(ObjectCache):
         super().__init__(rows, genesis, cached_versions)
         self._limits = limits
         self._kept_max = limits.versions_kept_per_object
+        self._kept_if_large = limits.versions_kept_for_others
+        self._keeps_extra = False
+        """True if an object has kept more than ``_kept_max`` versions in a call since the last checkpoint."""
         self._bytes_per_kept = BYTES_PER_KEPT
         self._areas = Areas(rows)
         self._census = read_census(rows)
@@ -77,11 +83,46 @@ class PruningObjectCache(ObjectCache):
 
     # ---- Pruning surplus versions
 
+    def _kept_for(self, known: HeldObject) -> int:
+        """Return how many versions an object may keep besides those in its history.
+
+        A large one keeps more, unless they would crowd the cache or take twice the bytes allowed for old versions.
+        """
+        if self._kept_if_large <= self._kept_max or not self._has_room_for_extra(known):
+            return self._kept_max
+        if known.is_large is None:
+            self._measure(known)
+        if not known.is_large:
+            return self._kept_max
+        self._keeps_extra = True
+        return self._kept_if_large
+
+    def _has_room_for_extra(self, known: HeldObject) -> bool:
+        return self._cached <= self._cached_max and known.tree.size <= 2 * self._kept_max * self._bytes_per_kept
+
+    def _measure(self, known: HeldObject) -> None:
+        """Find out whether an object is large.  It then counts as large for as long as it is cached."""
+        known.is_large, known.unmeasured = known.is_large or self._outgrows(known, LARGE_BYTES), 0
+
+    def _outgrows(self, known: HeldObject, size: int) -> bool:
+        for key, value in self._open(known, known.head.lt).scan():
+            size -= len(key) + len(value)
+            if size < 0:
+                return True
+        return False
+
+    def _prune(self, known: HeldObject) -> None:
+        """Drop the versions that exceed the limits on their number and their size."""
+        if len(known.tree.held) - known.recorded > self._kept_max:
+            self._collect(known)
+        if known.tree.size > self._kept_max * self._bytes_per_kept:
+            self._collect_old(known, self._kept_max * self._bytes_per_kept)
+
     def _collect(self, known: HeldObject, spared: Version | None = None) -> None:
         """Drop the oldest versions that the history does not need until the limit is met.  ``spared`` stays."""
         held = known.tree.held
         safe = _NONE if spared is None else _needed_soon(spared, known.history)
-        excess = len(held) - known.recorded - len(safe) - self._kept_max
+        excess = len(held) - known.recorded - len(safe) - self._kept_for(known)
         if excess <= 0:
             return
         if excess == 1 and not known.apart and held[0] < known.history.base.src and held[0] not in safe:

@@ -33,9 +33,13 @@ HEAVY_BYTES: Final = 16 * 1024
 
 def compose(first: Changes, second: Changes) -> Changes:
     """Return the net effect of applying ``first`` and then ``second``, omitting keys that end up unchanged."""
-    both = dict(first)
+    return compose_into(dict(first), second)
+
+
+def compose_into(both: Changes, second: Changes) -> Changes:
+    """Like :func:`compose`, but update and return the first argument."""
     for key, (before, after) in second.items():
-        before = first[key][0] if key in first else before
+        before = both[key][0] if key in both else before
         if before == after:
             both.pop(key, None)
         else:
@@ -205,6 +209,8 @@ class VersionTree:
 
 def path(start: Version, end: Version) -> tuple[list[Version], list[Version]]:
     """Return the versions to undo and the versions to redo to get from ``start`` to ``end`` in one tree."""
+    if start.parent is end:  # Usual case, which need not walk a long chain of old versions.
+        return [start], []
     up = list(start.ancestry())
     above = set(up)
     down: list[Version] = []

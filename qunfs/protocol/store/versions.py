@@ -20,6 +20,7 @@ new log format.
 
 import struct
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from hashlib import blake2b
 from typing import Final
 
@@ -83,7 +84,7 @@ from qunfs.protocol.store.object_cache import Genesis as Genesis
 from qunfs.protocol.store.object_counts import page_of_ended
 from qunfs.protocol.store.object_list import page, page_of_histories
 from qunfs.protocol.store.row_log import RowLog
-from qunfs.protocol.store.version_pruning import BYTES_PER_KEPT, NO_CHANGES, PruningObjectCache
+from qunfs.protocol.store.version_pruning import BYTES_PER_KEPT, LARGE_BYTES, NO_CHANGES, PruningObjectCache
 from qunfs.protocol.store.version_tree import (
     Version,
     flattened,
@@ -106,6 +107,8 @@ _FETCHED_MAX: Final = 256
 """Maximum number of versions that are tracked as being fetched by peers."""
 _FETCHED_FOR: Final = 10_000
 """Number of commits for which a version counts as being fetched after a request.  That is a few seconds under load."""
+_KEEP_ALL: Final = 1 << 30
+"""The limit on old versions that is logged while large objects keep extra ones, on which later calls may build."""
 _UNNEEDED_GROUNDS_MAX: Final = 1
 """Number of fetched large states that an object keeps, besides the newest, although its history does not use them."""
 _ZERO_KIND: Final = Kind.ZERO
@@ -162,7 +165,7 @@ class VersionStore(PruningObjectCache):
 
     def _replay(self) -> None:
         """Replay the calls that an earlier process logged after its last checkpoint.  Raises DataLost on failure."""
-        kept_max = self._kept_max
+        kept_max, kept_if_large, self._kept_if_large = self._kept_max, self._kept_if_large, 0
         try:
             for record in self._rows.recovered():
                 self._replay_record(record)
@@ -170,7 +173,11 @@ class VersionStore(PruningObjectCache):
             raise DataLost(
                 f"the log does not fit the stored data ({error}): rebuild this server from the others"
             ) from error
-        self._kept_max = kept_max
+        unpruned = list(self._dirty) if self._kept_max == _KEEP_ALL else []
+        self._kept_max, self._kept_if_large = kept_max, kept_if_large
+        for obj in unpruned:
+            with suppress(ObjectDamaged):
+                self._prune(self._known.get(obj) or self._load(obj))
 
     def _replay_record(self, record: bytes) -> None:
         """Replay the calls in one log record."""
@@ -255,11 +262,7 @@ class VersionStore(PruningObjectCache):
         self._add(known, lt, origin, flattened(net), {key: after for key, (_, after) in net.items()}, answer)
 
     def outgrows(self, obj: int, size: int) -> bool:
-        for key, value in self.open(obj, self.history(obj).head.src).scan():
-            size -= len(key) + len(value)
-            if size < 0:
-                return True
-        return False
+        return self._outgrows(self._known.get(obj) or self._load(obj), size)
 
     def has_room(self, size: int) -> bool:
         return self._rows.has_room(self._areas.pending + size)
@@ -319,6 +322,7 @@ class VersionStore(PruningObjectCache):
             version.stored = True
             self._waiting -= 1
         self._cached += 1
+        known.unmeasured += version.size
         if not known.dirty:
             self._mark_dirty(known)
 
@@ -366,16 +370,15 @@ class VersionStore(PruningObjectCache):
         for ground in known.apart:
             if ground.at.lt < history.base.src and not self._is_needed(known, ground):
                 self._leave(known, ground)
-        if len(tree.held) - known.recorded > self._kept_max:
-            self._collect(known)
-        if tree.size > self._kept_max * self._bytes_per_kept:
-            self._collect_old(known, self._kept_max * self._bytes_per_kept)
+        if known.unmeasured > LARGE_BYTES:
+            self._measure(known)
+        self._prune(known)
 
     def _follow_head(self, known: HeldObject, old: Version) -> None:
         """Change the object's rows from the state of version ``old`` to that of its new current version."""
         head = known.head
         if known.apart:
-            old = known.stand_below(head, old)
+            old, known.is_large = known.stand_below(head, old), None
         if self._row_log.watched and known.obj in self._row_log.watched:
             self._row_log.note(known.obj, old.wire, head.wire, self._changes(known, old, head))
         rows = known.rows
@@ -522,11 +525,12 @@ class VersionStore(PruningObjectCache):
 
     def _write(self) -> None:
         """Append the pending calls to the log, or write a checkpoint if one is required or due."""
+        kept = _KEEP_ALL if self._keeps_extra else self._kept_max
         if self._areas.urgent or self._unmarked or not self._notes_wait:
             self.checkpoint()
         elif not self._calls:
             return
-        elif self._rows.append(b"".join([_pack_kept(self._kept_max), *self._calls]), self._waiting):
+        elif self._rows.append(b"".join([_pack_kept(kept), *self._calls]), self._waiting):
             self._calls = []
         else:
             self.checkpoint()
@@ -568,7 +572,7 @@ class VersionStore(PruningObjectCache):
             self._known.clear()  # The cache has changes that were not written, so it can no longer be trusted.
             self._eviction_queue.clear()
             raise
-        self._calls = []
+        self._calls, self._keeps_extra = [], False
         self._forget(None)
 
 

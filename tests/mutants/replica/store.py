@@ -109,6 +109,41 @@ def old_versions_of_any_size() -> None:
 
 
 @mutant(
+    "a large object keeps more versions",
+    KEPT,
+    f"{FORGETTING}::test_a_large_object_keeps_more_versions_also_after_a_crash",
+)
+def no_object_is_large() -> None:
+    """A short outage makes a replica fetch whole directories."""
+    returns(VersionStore._measure, None)
+
+
+@mutant(
+    "extra versions are bounded",
+    KEPT,
+    f"{FORGETTING}::test_a_large_object_keeps_no_more_versions_than_there_is_room_for",
+)
+def extra_versions_of_any_size() -> None:
+    """A client makes a replica keep a thousand large versions of an object."""
+    returns(VersionStore._has_room_for_extra, True)
+
+
+@mutant(
+    "replay keeps the extra versions",
+    KEPT,
+    f"{FORGETTING}::test_a_version_that_builds_on_an_extra_one_survives_a_crash",
+)
+def replay_prunes_extra_versions() -> None:
+    """A crash damages a large object."""
+
+    def log_the_usual_limit(real, self):
+        self._keeps_extra = False
+        real(self)
+
+    wrap(VersionStore._write, log_the_usual_limit)
+
+
+@mutant(
     "an object that is used does not come to rest",
     RESTING,
     f"{FORGETTING}::test_who_uses_an_object_that_is_about_to_rest_finds_all_its_versions",

@@ -13,7 +13,7 @@ from qunfs.protocol.model.messages import TOMBSTONE
 from qunfs.protocol.model.operation import FINAL_KEY
 from qunfs.protocol.store import object_cache
 from qunfs.protocol.store.interface import MemoryRows
-from qunfs.protocol.store.version_pruning import BYTES_PER_KEPT
+from qunfs.protocol.store.version_pruning import BYTES_PER_KEPT, LARGE_BYTES
 from qunfs.protocol.store.version_tree import Version
 from qunfs.protocol.store.versions import VersionStore
 from tests.support.records import barrier_at, timestamp
@@ -125,6 +125,42 @@ def test_old_versions_are_bounded_in_bytes_the_same_after_a_crash(medium) -> Non
             records = [len(value) for _, value in medium.rows.scan(b"v", b"w")]
             assert sum(records[:-2]) <= 8 * BYTES_PER_KEPT
             assert len(records) >= min(number + 1, 4)
+
+
+def test_a_large_object_keeps_more_versions_also_after_a_crash(medium) -> None:
+    store = VersionStore(medium.rows, {})
+    change(store, A, {b"large": bytes(LARGE_BYTES)})
+    for _ in range(2):
+        store.checkpoint()
+        for number in range(600):
+            for obj in (A, B):
+                change(store, obj, {b"k": b"%d" % number})
+        store.commit()
+        kept = store.kept(A), store.kept(B)
+        store = VersionStore(medium.crash(), {})
+        assert (store.kept(A), store.kept(B)) == kept
+    assert list(map(len, kept)) == [1024 + 3, 32 + 3]  # The history has two, and the initial version is always listed.
+    assert store.difference(A, kept[0][-2], kept[0][0], b"", 999) == ([(b"k", b"599")], False)
+
+
+def test_a_version_that_builds_on_an_extra_one_survives_a_crash(medium) -> None:
+    store = VersionStore(medium.rows, {})
+    change(store, A, {b"large": bytes(LARGE_BYTES)})
+    store.checkpoint()
+    for number in range(100):
+        change(store, A, {b"k": b"%d" % number})
+    store.add_version(A, timestamp(999), store.kept(A)[90], {b"late": b"1"}, b"")
+    store.commit()
+    assert VersionStore(medium.crash(), {}).open(A, timestamp(999)).get(b"k") == b"9"
+
+
+@pytest.mark.parametrize(("value_bytes", "cached"), [(BYTES_PER_KEPT * 2, 150_000), (1, 30)], ids=["disk", "cache"])
+def test_a_large_object_keeps_no_more_versions_than_there_is_room_for(value_bytes, cached) -> None:
+    store = VersionStore(MemoryRows(), {}, cached_versions=cached)
+    head = change(store, A, {b"large": bytes(LARGE_BYTES)})
+    for number in range(100):
+        store.add_version(A, timestamp(100 + number), head, {b"k": bytes(value_bytes)}, b"")
+    assert len(store.kept(A)) <= 32 + 4
 
 
 def built(store, obj, finish):
