@@ -173,6 +173,8 @@ class RequestHandler:
             case Verb.CHARGE:
                 volumes = dict(zip(names[::2], map(int.from_bytes, names[1::2]), strict=True))
                 yes = store.charge(list(volumes), lambda record: self._payer(record.owner, volumes[record.name]))
+            case Verb.CHARGED:
+                yes = set(filter(store.has_quota_owner, names))
             case Verb.DELETE:
                 yes = store.delete(names, request.time_ns)
         return bytes(name in yes for name in names)

@@ -191,6 +191,11 @@ class BlockStore:
         entry = self._find(name)
         return entry is not None and self._is_here(entry)
 
+    def has_quota_owner(self, name: bytes) -> bool:
+        """Return whether a block is stored, and belongs to a client that has a quota."""
+        entry = self._find(name)
+        return entry is not None and abs(entry.record.owner) in self.quotas
+
     def require_in_place(self) -> None:
         """Raise StorageError if the path now leads to another directory, whose segments a PUT would overwrite."""
         with contextlib.suppress(OSError):

@@ -167,6 +167,10 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         names = [part for name, volume in volumes.items() for part in (name, volume.to_bytes(NAME_BYTES))]
         await self._ask_of_each(server, Verb.CHARGE, names)
 
+    async def charged(self, server: int, names: Sequence[bytes]) -> list[bool]:
+        """Return whether each block counts against some client's quota at a server."""
+        return await self._ask_of_each(server, Verb.CHARGED, names)
+
     async def delete(self, server: int, names: Sequence[bytes], before_ns: int) -> list[bool]:
         """Delete the blocks marked before ``before_ns`` on the server's clock.  Return whether each was deleted."""
         return await self._ask_of_each(server, Verb.DELETE, names, before_ns)

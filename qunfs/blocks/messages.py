@@ -94,6 +94,8 @@ class Verb(IntEnum):
     """Like PIN, but also keep the pins when the oldest snapshots are next dropped.  Needs protocol 14."""
     CHARGE = 17
     """Correct blocks' quota owners.  Each name is followed by the id of a volume that uses it.  Needs protocol 15."""
+    CHARGED = 18
+    """Ask whether each block counts against a quota.  Needs protocol 15."""
 
 
 STATUS_VERBS: Final = (Verb.USAGE, Verb.CONDITION, Verb.CATALOG)

@@ -1,10 +1,12 @@
 """Remove the copies of a block that are not on its preferred servers (docs/internals/blocks.md, surplus copies)."""
 
 from collections import defaultdict
-from collections.abc import Container, Sequence
+from collections.abc import Container, Mapping, Sequence
+from itertools import compress
 
 from qunfs.blocks import placing
 from qunfs.blocks.client import BlockClient
+from qunfs.protocol.model.protocol_numbers import VOLUME_CHARGES
 from qunfs.upkeep.server_group import BlockCopies, BlockServerGroup
 
 
@@ -39,9 +41,31 @@ async def remove_surplus(holders: BlockServerGroup, verified: Sequence[BlockCopi
         removed.extend(await blocks.delete(server, [n for n in names if confirmed[n] == preferred[n]], marked_ns))
 
     if surplus and blocks.cluster.resize is None:
+        if any(client.quota_bytes is not None for client in blocks.cluster.clients):
+            await _keep_charged(holders, surplus, preferred)
         for step in (mark, confirm, delete):
             await holders.each(step, allowed_s=1.0)
     return sum(removed)
+
+
+async def _keep_charged(
+    holders: BlockServerGroup, surplus: dict[int, list[bytes]], preferred: Mapping[bytes, set[int]]
+) -> None:
+    """Take the copies out of ``surplus`` that count against a quota, unless b+1 preferred ones do too.
+
+    Otherwise a client could avoid the preferred servers, and get its quota back at each scrub.
+    """
+    names = sorted({name for some in surplus.values() for name in some})
+    charged: dict[int, set[bytes]] = {}
+
+    async def ask(server: int) -> None:
+        charged[server] = set(compress(names, await holders.blocks.charged(server, names)))
+
+    if holders.blocks.cluster.protocol >= VOLUME_CHARGES:
+        await holders.each(ask, allowed_s=1.0)
+    paid = {name for name in names if sum(name in charged.get(s, ()) for s in preferred[name]) > holders.quorums.b}
+    for server, some in surplus.items():
+        surplus[server] = [name for name in some if name in paid or name not in charged.get(server, some)]
 
 
 def _is_complete(copies: BlockCopies, preferred: set[int], suspects: Container[int]) -> bool:

@@ -131,6 +131,20 @@ async def test_a_copy_that_is_put_meanwhile_stays_although_a_gc_marks_it(servers
     assert spare in servers.holding(name)
 
 
+@pytest.mark.parametrize(("places", "removed"), [([0, 1, 3], 1), ([0, 3, 4], 0), ([3], 0)])
+async def test_a_client_gets_no_quota_back_by_avoiding_the_preferred_servers(servers: Outage, places, removed) -> None:
+    *others, writer = servers.cluster.clients
+    servers.cluster = replace(servers.cluster, clients=(*others, replace(writer, quota_bytes=1 << 30)))
+    for server in servers.all:
+        servers.restart(server)
+    async with servers.user(writer.name) as user:
+        name = name_of(block := user.survey.seal.seal(b"data"))
+        for place in places:
+            await user.blocks.put_to(preference(name, 6)[place], {name: block})
+    assert await servers.removed([name]) == removed
+    assert len(servers.holding(name)) == 3 + sum(place > 2 for place in places) - removed
+
+
 async def test_a_scrub_without_surplus_only_reads(servers: Outage) -> None:
     names, kinds = await servers.store(5), set()
 

@@ -72,3 +72,13 @@ def spare_copies_are_not_awaited() -> None:
 def scrubs_omit_the_margin() -> None:
     """A snapshot outlasts its pins at a replaced server."""
     replace(_SnapshotScrubber._pin_date_of, lambda self, snapshot: self._expiry_of(snapshot))
+
+
+async def _keep_none(_holders, _surplus, _preferred) -> None:
+    pass
+
+
+@mutant("charged copies stay", WHERE, f"{SURPLUS}a_client_gets_no_quota_back_by_avoiding_the_preferred_servers")
+def scrubs_refund_quotas() -> None:
+    """A client stores any amount beyond its quota."""
+    replace(surplus._keep_charged, _keep_none)
