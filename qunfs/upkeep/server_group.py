@@ -57,8 +57,7 @@ class BlockServerGroup:
         self.quorums: Final = blocks.cluster.quorums
         self.left_out: Final[dict[int, str]] = {}
         """Map from each server that has missed a step to the reason.  It stays here even if it is taken back."""
-        self.excluded: Final[set[int]] = set()
-        """Servers that did not complete the latest step, or were excluded since."""
+        self._taken_back: set[int] = set()
         self.exclusions = 0
         self._may_return_at: dict[int, float] = {}
         """Map from each server that is excluded only for a lost connection to the earliest time to take it back."""
@@ -68,6 +67,11 @@ class BlockServerGroup:
         self.source: Final = source
         self._behind_s = [0.0] * self.quorums.n
         self._short_timeout_s: float | None = None
+
+    @property
+    def excluded(self) -> set[int]:
+        """The servers that did not complete the latest step, or were excluded since."""
+        return self.left_out.keys() - self._taken_back
 
     def hurry(self, patience_s: float) -> None:
         """From now on, exclude up to t servers that lag by ``patience_s``, because others are waiting for this work."""
@@ -139,7 +143,7 @@ class BlockServerGroup:
         for server, at in list(self._may_return_at.items()):
             if at <= now and not self.is_disconnected(server):
                 del self._may_return_at[server]
-                self.excluded.remove(server)
+                self._taken_back.add(server)
                 self._returned_at[server] = now
                 if self._short_timeout_s is None:
                     self._behind_s[server] -= max(0.0, _RETURN_S - self._patience_s(server))
@@ -147,7 +151,7 @@ class BlockServerGroup:
     def exclude(self, server: int, why: str) -> None:
         """Exclude a server for the rest of the job."""
         self.left_out[server] = why
-        self.excluded.add(server)
+        self._taken_back.discard(server)
         self.exclusions += 1
         self._may_return_at.pop(server, None)
 

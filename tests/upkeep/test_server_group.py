@@ -83,6 +83,16 @@ async def test_servers_that_were_away_for_long_are_taken_back_and_reported(autoj
     assert (sorted(job.group.left_out), job.group.excluded) == ([0, 1, 2], set())
 
 
+async def test_a_released_program_excludes_a_server_through_left_out(autojump_clock):
+    job = Job()
+    job.group.left_out[0] = "its clock is wrong"
+    await job.steps(1)
+    assert sorted(job.done) == [1, 2, 3, 4, 5]
+    job.group.left_out[1] = "its clock is wrong"
+    with pytest.raises(LocalError):
+        job.group.require_enough()
+
+
 async def test_a_server_that_is_excluded_for_cause_stays_out(autojump_clock):
     job = Job()
     job.stop(0, 0.5)
