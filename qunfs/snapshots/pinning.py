@@ -30,8 +30,9 @@ class SnapshotPinner:
     Methods exclude servers that refuse, and raise LocalError when too few remain.
     """
 
-    def __init__(self, holders: BlockServerGroup, retain: bool = False) -> None:
+    def __init__(self, holders: BlockServerGroup, retain: bool = False, everywhere: bool = False) -> None:
         self._holders, self._blocks, self._retain = holders, holders.blocks, retain
+        self._everywhere = everywhere or retain  # RETAIN also protects each server's catalog rows.
         self.conditions: Final[dict[int, StoreHealth]] = {}
         self._drop_version = holders.blocks.cluster.snapshots.drop_version
         self._short: set[bytes] = set()
@@ -90,7 +91,7 @@ class SnapshotPinner:
         """Pin up to NAMES_MAX blocks until ``until_ns``, and return which servers have pinned each one.
 
         If all preferred servers pin a block, and none is among the ``suspects``, the other servers are not asked, so
-        that their pins can expire.  RETAIN goes to all servers, since it also protects their catalog rows.
+        that their pins can expire.  With ``everywhere`` or ``retain``, all servers are asked.
         """
         homes = {name: placing.preferred(self._holders.quorums, name) for name in names}
         found: dict[bytes, set[int]] = {name: set() for name in names}
@@ -102,7 +103,7 @@ class SnapshotPinner:
                     found[name].add(server)
 
         # A server spares only the blocks that it lacked at the last PIN, so each PIN names all that are still short.
-        everywhere = homes if self._retain else self._short
+        everywhere = homes if self._everywhere else self._short
         await self._holders.each(lambda s: ask(s, [n for n in homes if s in homes[n] or n in everywhere]), 1.0)
         self._short = {name for name in homes if not homes[name] <= found[name].difference(suspects)}
         if self._short:

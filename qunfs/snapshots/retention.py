@@ -65,5 +65,6 @@ async def prepare_drop(survey: ReferenceScan, going: Container[bytes]) -> tuple[
 async def _begin(holders: BlockServerGroup, keep_s: float = 0.0, retain: bool = False) -> SnapshotPinner:
     if holders.blocks.cluster.protocol < _PROTOCOL:
         raise LocalError(f"this needs protocol {_PROTOCOL}; upgrade all machines, then: qunfs upgrade DIR --finish")
-    await (keeper := SnapshotPinner(holders, retain)).begin_checked(keep_s)
+    # Extend the surplus pins too: a drop of recent snapshots would end the younger pins that have replaced them.
+    await (keeper := SnapshotPinner(holders, retain, everywhere=True)).begin_checked(keep_s)
     return keeper

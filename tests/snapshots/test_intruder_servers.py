@@ -26,6 +26,7 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.scan.walk import SUPERUSER
 from qunfs.snapshots import retention, schedule, scrubbing
 from qunfs.snapshots.catalog import Snapshot
+from qunfs.snapshots.taking import SnapshotCreator
 from qunfs.snapshots.tree_diff import SubtreeCopy, follow
 from qunfs.upkeep import reference_scan
 from tests.support.clusters import temporary_replicas
@@ -323,7 +324,8 @@ async def test_surplus_of_an_outage_goes_when_its_pins_expire(servers: Servers) 
     await servers.take()
     servers.down = set()
     assert (await servers.scrub()).removed == 0
-    await prolong(servers, good := await servers.take())
+    async with servers.user() as user:
+        good = (await SnapshotCreator(user.survey).take(20 * DAY_S)).snapshot
     await servers.scrub()
     assert servers.answerers[spare].store.is_pinned(block)
     servers.behind_ns[:] = [-9 * DAY_NS] * servers.cluster.n

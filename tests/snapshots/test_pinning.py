@@ -10,10 +10,10 @@ from qunfs.blocks.names import name_of
 from qunfs.blocks.placing import preference
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import ROOT_ROW
-from qunfs.snapshots import scrubbing
+from qunfs.snapshots import retention, scrubbing
 from qunfs.snapshots.pinning import SnapshotPinner
 from qunfs.upkeep.server_group import BlockServerGroup
-from tests.support.intruder import DAY_NS, NEVER, UPKEEP, Direct, Servers, asks, denying, directory, some_id
+from tests.support.intruder import DAY_NS, DAY_S, NEVER, UPKEEP, Direct, Servers, asks, denying, directory, some_id
 
 BLOCKS = {name_of(b"%d" % number): b"%d" % number for number in range(20)}
 NAME = next(iter(BLOCKS))
@@ -87,3 +87,20 @@ async def test_a_scrub_pins_in_name_order(stores: Servers, monkeypatch: pytest.M
     async with stores.user() as user:
         await scrubbing.scrub_snapshots(user.survey)
     assert pinned == sorted(name for name in names if 0 in preference(name, 6)[:3])
+
+
+async def test_a_prolonged_snapshot_keeps_its_pins_when_those_of_a_later_scrub_are_dropped(stores: Servers) -> None:
+    stores.core, forger = SimpleNamespace(), stores.forger()
+    order = preference(name := forger.add(b"contents"), 6)
+    stores.down = {order[0]}
+    await forger.forge(directory(ROOT, {}) | {(some_id(1), ROOT_ROW): b"\0" + name}, at=order[1:])
+    async with stores.user() as user:
+        await scrubbing.scrub_snapshots(user.survey)
+    stores.down, since_ns = set(), time.time_ns()
+    async with stores.user() as user:
+        await scrubbing.scrub_snapshots(user.survey)
+        await retention.prolong(user.survey, (await stores.catalog().snapshots())[0], 29 * DAY_S)
+    for answerer in stores.answerers:
+        answerer.store.drop(since_ns, 9)
+    stores.behind_ns[:] = [-28 * DAY_NS] * 6
+    assert pinning(stores, name) == set(order[1:4])
