@@ -18,6 +18,7 @@ pytestmark = pytest.mark.full
 )
 def test_the_store_agrees_with_plain_copies(kind, walks, medium_of, monkeypatch):
     weighs = kind == "weighed"
+    monkeypatch.setattr(version_pruning, "LARGE_BYTES", 1 << 30)  # The model has one limit for all objects.
     monkeypatch.setattr(version_pruning, "BYTES_PER_KEPT", 8_000 if weighs else 1 << 30)
     machine = type(
         "Machine",
