@@ -193,3 +193,15 @@ def test_status_shows_a_job_only_while_it_runs(house):
     shown = house.do(run)["contents"]["running"]
     assert [(job, one["done"], one["total"]) for job, one in shown.items()] == [("scrub", 3, 8)]
     assert house.json("status")["contents"]["running"] == {}
+
+
+def test_a_resumed_scrub_removes_surplus_copies_before_its_position(house, names):
+    async def misplace(user):
+        for copies in await user.survey.holders.read(names[:2]):
+            await user.blocks.put_to(preference(copies.name, house.cluster.n)[-1], {copies.name: copies.sealed})
+        await delete(user, names[0], preference(names[0], house.cluster.n)[:1])
+
+    house.do(misplace)
+    put_position(house, "ffffffff")
+    done = house.json("contents scrub")
+    assert (done["resumed"], total(done, "made"), done["removed"]) == (12, 1, 2)
