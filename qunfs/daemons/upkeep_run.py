@@ -101,7 +101,7 @@ def look(cluster: Cluster, client: str, job: str) -> JobRecord:
             if job == "gc":
                 trouble = await _collect(survey, shortage, record)
             else:
-                trouble = await (_scrub(survey, client) if early else _scrub_in_full(survey, client, registers))
+                trouble = await (_scrub if early else _scrub_in_full)(survey, client, registers)
             noted = await survey.noted_files(FINDINGS_MAX)
             scan_reports.remember(cluster, noted)
             for line in (
@@ -230,21 +230,21 @@ async def _scrub_in_full(survey: ReferenceScan, client: str, registers: Register
             async with surveying(survey.core, client, lambda _: None) as other:
                 await (pinner := SnapshotPinner(other.holders)).begin()
                 if any(condition.losses for condition in pinner.conditions.values()):
-                    await _scrub(other, client)
+                    await _scrub(other, client, registers)
             took_s = trio.current_time() - began
 
     survey.duty_percent = _SCRUB_DUTY_PERCENT
     async with trio.open_nursery() as nursery:
         nursery.start_soon(repair)
-        trouble = await _scrub(survey, client, registers)
+        trouble = await _scrub(survey, client, registers, quick=False)
         nursery.cancel_scope.cancel()
     return trouble
 
 
-async def _scrub(survey: ReferenceScan, client: str, registers: Registers | None = None) -> str:
-    """Run a scrub, and return what was left undone, if anything.  It is quick without ``registers`` for a position."""
-    done = await scrub_all(survey, quick=registers is None, registers=registers)
-    await post_scrub(survey.holders.blocks, client, done, quick=registers is None, warn=log.warning)
+async def _scrub(survey: ReferenceScan, client: str, registers: Registers, quick: bool = True) -> str:
+    """Run a scrub, and return what was left undone, if anything."""
+    done = await scrub_all(survey, quick=quick, registers=registers)
+    await post_scrub(survey.holders.blocks, client, done, quick=quick, warn=log.warning)
     log.info("scrub: %s in %s; %d repaired", counted(done.files, "file"), counted(done.blocks, "block"), done.mended)
     return done.undone()
 

@@ -23,7 +23,7 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.snapshots.catalog import Catalog, Snapshot
 from qunfs.snapshots.pinning import SnapshotPinner, pin_margin_s
 from qunfs.snapshots.table import ID_BYTES, parse_node_untrusted
-from qunfs.upkeep.job_progress import ScrubPosition
+from qunfs.upkeep.job_progress import ScrubPosition, save_undecryptable, undecryptable
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.scrubbing import Scrub, ScrubResult
 from qunfs.upkeep.server_group import READ_TOGETHER, BlockCopies
@@ -49,11 +49,13 @@ async def scrub_all(
 ) -> ScrubResult:
     """Scrub the live files and all snapshots.  Raise LocalError if too few servers reply.
 
-    A full scrub keeps its position in ``registers``, and resumes an interrupted one.
+    A full scrub keeps its position in ``registers``, and resumes an interrupted one.  It also notes there which
+    blocks it cannot decrypt.  A quick scrub would otherwise report them as sound, because the servers have them.
     """
     if position := ScrubPosition(registers) if registers and not (quick or dry_run) else None:
         await position.load()
     keeper, scrub = SnapshotPinner(survey.holders), Scrub(survey, quick=quick, dry_run=dry_run)
+    scrub.always_read = await undecryptable(registers) if registers else ()
     await keeper.begin()
     with closing(_SnapshotScrubber(survey, scrub, keeper, dry_run)) as snapshots:
         try:
@@ -63,6 +65,7 @@ async def scrub_all(
             raise
         await snapshots.scrub(are_live_files_done=True)
     if position:
+        await save_undecryptable(position.registers, scrub.undecryptable)
         await position.save(b"")
 
     async def report_scrubbed(server: int) -> None:

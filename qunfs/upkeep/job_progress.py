@@ -4,7 +4,7 @@ Every client can read these registers, so they hold no file names and no whole b
 """
 
 import time
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
@@ -18,7 +18,9 @@ from qunfs.upkeep import notices
 from qunfs.upkeep.reference_scan import ReferenceScan
 
 _POSITION: Final = "upkeep/scrub-position"
+_UNDECRYPTABLE: Final = "upkeep/scrub-undecryptable"
 _PREFIX_BYTES: Final = 4
+_PREFIXES_MAX: Final = 32
 _PAUSED_MAX_S: Final = 7 * 86400
 """Total length of its interruptions after which a scrub starts over.  This bounds the harm of a replayed position."""
 _EVERY_S: Final = 3.0
@@ -56,6 +58,22 @@ class ScrubPosition:
     async def save(self, name: bytes) -> None:
         """Publish that the scrub has reached a block.  An empty name makes the next scrub start from the beginning."""
         await _post(self.registers, _POSITION, prefix=name[:_PREFIX_BYTES].hex(), paused_s=self.paused_s)
+
+
+async def undecryptable(registers: Registers) -> tuple[str, ...]:
+    """Return hexadecimal prefixes that cover the blocks that the last full scrub could not decrypt."""
+    with trio.move_on_after(_WAIT_S), suppress(QunfsError):
+        if saved := await _read(registers, _UNDECRYPTABLE, {"prefixes": str}):
+            return tuple(saved["prefixes"].split())
+    return ()
+
+
+async def save_undecryptable(registers: Registers, names: Collection[bytes]) -> None:
+    """Publish prefixes of the blocks that cannot be decrypted, shortened until they are few enough."""
+    digits = 2 * _PREFIX_BYTES
+    while len(prefixes := {name.hex()[:digits] for name in names}) > _PREFIXES_MAX:
+        digits -= 1
+    await _post(registers, _UNDECRYPTABLE, prefixes=" ".join(prefixes))
 
 
 async def running(registers: Registers, job: str) -> notices.Notice | None:

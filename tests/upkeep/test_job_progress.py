@@ -8,6 +8,8 @@ import pytest
 import trio
 
 from qunfs.blocks.client import BlockClient
+from qunfs.blocks.draft import ContentsVersion
+from qunfs.blocks.names import name_of
 from qunfs.blocks.placing import preference
 from qunfs.daemons import upkeep_run
 from qunfs.driver.registers import open_registers
@@ -128,9 +130,9 @@ def test_a_forged_record_starts_a_full_scrub(house, names, reads):
 
 def test_a_loss_is_repaired_while_the_full_scrub_runs(house, monkeypatch):
     async def run(user):
-        async def scrub(survey, _, registers=None):
+        async def scrub(survey, _, registers, quick=True):
             duties.append(survey.duty_percent)
-            if not registers:
+            if quick:
                 repaired.set()
             await repaired.wait()
 
@@ -205,3 +207,33 @@ def test_a_resumed_scrub_removes_surplus_copies_before_its_position(house, names
     put_position(house, "ffffffff")
     done = house.json("contents scrub")
     assert (done["resumed"], total(done, "made"), done["removed"]) == (12, 1, 2)
+
+
+def test_an_early_scrub_still_reports_a_block_that_cannot_be_decrypted(house, names, reads, monkeypatch):
+    async def write(user):
+        await user.blocks.put({name_of(junk): junk})
+        await user.commit(b"junk", ContentsVersion((await user.store(b"x")).root[:1] + name_of(junk), 9))
+
+    junk = os.urandom(99)
+    monkeypatch.setattr("qunfs.upkeep.schedule._HURRIED_S", 0.0)
+    house.do(write)
+    assert house.json("contents scrub", code=4)["lost"] == ["/junk"]
+    record_of(house.cluster, "scrub", JobRecord(int(time.time()) - DAY))
+    reads.clear()
+    assert upkeep_run.look(house.cluster, "client-1", "scrub").failures == 1
+    assert list(reads) == [name_of(junk)]
+    assert house.json("status")["contents"]["scrub"]["lost_files"] == 1
+    house.do(User.clear)
+    house.json("contents scrub", "--quick")
+
+
+def test_prefixes_cover_any_number_of_undecryptable_blocks(house):
+    async def save(registers):
+        await job_progress.save_undecryptable(registers, many)
+        prefixes = await job_progress.undecryptable(registers)
+        await job_progress.save_undecryptable(registers, [])
+        return prefixes
+
+    many = [os.urandom(32) for _ in range(999)]
+    prefixes = with_registers(house, save)
+    assert all(name.hex().startswith(prefixes) for name in many)
