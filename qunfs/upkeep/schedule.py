@@ -53,6 +53,9 @@ class JobRecord(NamedTuple):
 
     def is_full_due(self, every_s: float, now: float) -> bool:
         """Return whether a scrub that begins now must be a full one.  A record without a time is missing or forged."""
+        # Quick runs that keep failing would extend the backoff for ever, so the first run of each period is full.
+        if self.failures and (now - self.since) // every_s > max(0, self.at - self.took_s - self.since) // every_s:
+            return True
         return self.due(every_s) <= now and (self.since + every_s <= now or not self.at)
 
     def late(self, every_s: float) -> float:

@@ -237,3 +237,11 @@ def test_prefixes_cover_any_number_of_undecryptable_blocks(house):
     many = [os.urandom(32) for _ in range(999)]
     prefixes = with_registers(house, save)
     assert all(name.hex().startswith(prefixes) for name in many)
+
+
+def test_failing_repairs_do_not_postpone_the_full_scrub():
+    record, full_days = JobRecord(DAY, DAY), []
+    for now in range(DAY + 1800, 23 * DAY, 3600):
+        full_days += [now // DAY] * record.is_full_due(7 * DAY, now)
+        record = record.after(now, now + 10, "a disk is full")
+    assert full_days == [8, 15, 22]
