@@ -13,10 +13,13 @@ from qunfs.blocks.names import name_of
 from qunfs.blocks.placing import preference
 from qunfs.daemons import upkeep_run
 from qunfs.driver.registers import open_registers
+from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
+from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep import job_progress, job_records, notices, reference_scan, scrubbing
 from qunfs.upkeep.schedule import JobRecord
-from tests.support.upkeep_cluster import DAY, User, record_of, total
+from tests.support.clusters import temporary_replicas
+from tests.support.upkeep_cluster import DAY, UpkeepCluster, User, record_of, total
 
 pytestmark = pytest.mark.full
 
@@ -245,3 +248,29 @@ def test_failing_repairs_do_not_postpone_the_full_scrub():
         full_days += [now // DAY] * record.is_full_due(7 * DAY, now)
         record = record.after(now, now + 10, "a disk is full")
     assert full_days == [8, 15, 22]
+
+
+def test_an_early_scrub_repairs_a_block_that_only_a_snapshot_holds(monkeypatch):
+    async def write(user):
+        name = (await user.write(b"f", b"x" * 99)).root[1:]
+        return name, bytes((await user.survey.holders.read([name]))[0].sealed)
+
+    async def state(user):
+        (copies,) = await user.survey.holders.read([name])
+        return server in copies.servers, (await user.blocks.condition(server)).losses
+
+    monkeypatch.setattr("qunfs.upkeep.schedule._HURRIED_S", 0.0)
+    with temporary_replicas(1, "async", contents="replicated") as system:
+        site = UpkeepCluster(system.cluster)
+        name, sealed = site.do(write)
+        site.text("snapshot take")
+        site.do(lambda user: user.service.remove(SUPERUSER, ROOT, b"f"))
+        server = preference(name, site.cluster.n)[0]
+        for segment in site.cluster.directory.glob(f"servers/{server}/blocks/*.segment"):
+            with segment.open("r+b") as file:
+                if (at := file.read().find(sealed)) >= 0:
+                    os.pwrite(file.fileno(), bytes(8), at + 50)
+        assert site.do(state) == (False, 1)
+        since = record_of(site.cluster, "scrub", JobRecord(int(time.time()) - DAY)).since
+        record = upkeep_run.look(site.cluster, "client-1", "scrub")
+        assert (record.since, record.failures, site.do(state)) == (since, 0, (True, 0))
