@@ -8,13 +8,18 @@ import pytest
 import trio
 
 from qunfs.blocks.client import BlockClient
+from qunfs.blocks.draft import ContentsVersion
+from qunfs.blocks.names import name_of
 from qunfs.blocks.placing import preference
 from qunfs.daemons import upkeep_run
 from qunfs.driver.registers import open_registers
+from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
+from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep import job_progress, job_records, notices, reference_scan, scrubbing
 from qunfs.upkeep.schedule import JobRecord
-from tests.support.upkeep_cluster import DAY, User, record_of, total
+from tests.support.clusters import temporary_replicas
+from tests.support.upkeep_cluster import DAY, UpkeepCluster, User, record_of, total
 
 pytestmark = pytest.mark.full
 
@@ -128,9 +133,9 @@ def test_a_forged_record_starts_a_full_scrub(house, names, reads):
 
 def test_a_loss_is_repaired_while_the_full_scrub_runs(house, monkeypatch):
     async def run(user):
-        async def scrub(survey, _, registers=None):
+        async def scrub(survey, _, registers, quick=True):
             duties.append(survey.duty_percent)
-            if not registers:
+            if quick:
                 repaired.set()
             await repaired.wait()
 
@@ -193,3 +198,79 @@ def test_status_shows_a_job_only_while_it_runs(house):
     shown = house.do(run)["contents"]["running"]
     assert [(job, one["done"], one["total"]) for job, one in shown.items()] == [("scrub", 3, 8)]
     assert house.json("status")["contents"]["running"] == {}
+
+
+def test_a_resumed_scrub_removes_surplus_copies_before_its_position(house, names):
+    async def misplace(user):
+        for copies in await user.survey.holders.read(names[:2]):
+            await user.blocks.put_to(preference(copies.name, house.cluster.n)[-1], {copies.name: copies.sealed})
+        await delete(user, names[0], preference(names[0], house.cluster.n)[:1])
+
+    house.do(misplace)
+    put_position(house, "ffffffff")
+    done = house.json("contents scrub")
+    assert (done["resumed"], total(done, "made"), done["removed"]) == (12, 1, 2)
+
+
+def test_an_early_scrub_still_reports_a_block_that_cannot_be_decrypted(house, names, reads, monkeypatch):
+    async def write(user):
+        await user.blocks.put({name_of(junk): junk})
+        await user.commit(b"junk", ContentsVersion((await user.store(b"x")).root[:1] + name_of(junk), 9))
+
+    junk = os.urandom(99)
+    monkeypatch.setattr("qunfs.upkeep.schedule._HURRIED_S", 0.0)
+    house.do(write)
+    assert house.json("contents scrub", code=4)["lost"] == ["/junk"]
+    record_of(house.cluster, "scrub", JobRecord(int(time.time()) - DAY))
+    reads.clear()
+    assert upkeep_run.look(house.cluster, "client-1", "scrub").failures == 1
+    assert list(reads) == [name_of(junk)]
+    assert house.json("status")["contents"]["scrub"]["lost_files"] == 1
+    house.do(User.clear)
+    house.json("contents scrub", "--quick")
+
+
+def test_prefixes_cover_any_number_of_undecryptable_blocks(house):
+    async def save(registers):
+        await job_progress.save_undecryptable(registers, many)
+        prefixes = await job_progress.undecryptable(registers)
+        await job_progress.save_undecryptable(registers, [])
+        return prefixes
+
+    many = [os.urandom(32) for _ in range(999)]
+    prefixes = with_registers(house, save)
+    assert all(name.hex().startswith(prefixes) for name in many)
+
+
+def test_failing_repairs_do_not_postpone_the_full_scrub():
+    record, full_days = JobRecord(DAY, DAY), []
+    for now in range(DAY + 1800, 23 * DAY, 3600):
+        full_days += [now // DAY] * record.is_full_due(7 * DAY, now)
+        record = record.after(now, now + 10, "a disk is full")
+    assert full_days == [8, 15, 22]
+
+
+def test_an_early_scrub_repairs_a_block_that_only_a_snapshot_holds(monkeypatch):
+    async def write(user):
+        name = (await user.write(b"f", b"x" * 99)).root[1:]
+        return name, bytes((await user.survey.holders.read([name]))[0].sealed)
+
+    async def state(user):
+        (copies,) = await user.survey.holders.read([name])
+        return server in copies.servers, (await user.blocks.condition(server)).losses
+
+    monkeypatch.setattr("qunfs.upkeep.schedule._HURRIED_S", 0.0)
+    with temporary_replicas(1, "async", contents="replicated") as system:
+        site = UpkeepCluster(system.cluster)
+        name, sealed = site.do(write)
+        site.text("snapshot take")
+        site.do(lambda user: user.service.remove(SUPERUSER, ROOT, b"f"))
+        server = preference(name, site.cluster.n)[0]
+        for segment in site.cluster.directory.glob(f"servers/{server}/blocks/*.segment"):
+            with segment.open("r+b") as file:
+                if (at := file.read().find(sealed)) >= 0:
+                    os.pwrite(file.fileno(), bytes(8), at + 50)
+        assert site.do(state) == (False, 1)
+        since = record_of(site.cluster, "scrub", JobRecord(int(time.time()) - DAY)).since
+        record = upkeep_run.look(site.cluster, "client-1", "scrub")
+        assert (record.since, record.failures, site.do(state)) == (since, 0, (True, 0))
