@@ -107,8 +107,8 @@ def update_together(context: ClientContext, group: Group) -> Running:
         try:
             answer = yield from update(context, alone.call(GROUP), queued=True)
             results += _results(answer)
-        except (OperationRefused, OutcomeUnknown) as error:
-            results.append(error)
+        except (OperationRefused, OutcomeUnknown) as failure:
+            results.append(failure)
     return results
 
 
