@@ -101,6 +101,7 @@ def test_a_full_disk_under_the_records_does_not_end_the_mount(made: Cluster, mon
         still_valid=list,
         incarnations=lambda: [0] * made.n,
         cluster=made,
+        volume=0,
         unreached=lambda: list(range(made.n)),
     )
     request = MountRequest(made, Path("/srv/m"), "client-1", Path("/srv/contents"), {}, 30.0)

@@ -273,7 +273,7 @@ def _block_cases(made, directory):
     kinds = {blocks.PUT: OPEN, blocks.GET: OPEN}  # Only a reader of a file can learn the names of its blocks.
     verbs = {
         **dict.fromkeys(("USAGE", "HAS", "CATALOG", "CONDITION"), OPEN),
-        **dict.fromkeys(("LIST", "CONDEMN", "PARDON", "DELETE", "SCRUBBED", "CHARGE"), UNCONFINED),
+        **dict.fromkeys(("LIST", "CONDEMN", "PARDON", "DELETE", "SCRUBBED", "CHARGE", "CHARGED"), UNCONFINED),
         **dict.fromkeys(("PIN", "PINNED", "RETAIN", "ENTER", "ENTER_COPY"), UNCONFINED),
         **dict.fromkeys(("NEWS", "CARRY", "CARRY_ROW"), NO_CLIENT),
     }
