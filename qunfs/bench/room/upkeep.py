@@ -5,7 +5,7 @@ import shutil
 import subprocess
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from statistics import fmean
 from typing import Final
@@ -38,6 +38,8 @@ TIMES: Final = Times(rest_after_s=10.0, bury_after_s=2 * 86400.0)
 
 By default they follow minutes after a change or a restart, so only long jobs would pay for them.
 """
+_SCANS: Final = {"gc": "contents gc", "fsck": "fsck"}
+"""The commands of the jobs that can be repeated with the same work."""
 _CHURNED_FILES: Final = 50
 _PAUSE_S: Final = 0.5
 """The mount's pause between two transactions during a job."""
@@ -81,8 +83,28 @@ class UpkeepBenchmark:
         if not rebuild["exit_code"]:
             trio.run(self._prune)
         yield rebuild
-        yield self._job("gc", "contents gc")
-        yield self._job("fsck", "fsck")
+        yield from map(self._scan, _SCANS)
+
+    def repeat_scan(self) -> None:
+        """If the last job was a scan, run it twice more.  Keep a failed run's figures, or else the median run's."""
+        jobs = self.result["jobs"]
+        if (name := (first := jobs[-1])["job"]) in _SCANS:
+            runs = sorted([first, self._scan(name), self._scan(name)], key=lambda run: run["processor_s"])
+            del jobs[-2:]
+            spent = [run["processor_s"] for run in runs]
+            first |= next((run for run in runs if run["exit_code"]), runs[1]) | {"runs_processor_s": spent}
+
+    def _scan(self, name: str) -> Figures:
+        """Run a scan with empty caches.  Otherwise only a small cluster would find most of its objects there."""
+        if not any(job["exit_code"] for job in self.result["jobs"] if job["job"] == "rebuild"):
+            self._restart(range(self._cluster.n))
+            self._churn.transaction()  # The mount reconnects before the timing begins.
+        return self._job(name, _SCANS[name])
+
+    def _restart(self, servers: Sequence[int]) -> None:
+        processes.stop(self._cluster, servers)
+        processes.start_and_wait(self._cluster, servers, self._system.arguments)
+        require_running(self._cluster, servers)
 
     def check(self) -> None:
         """Verify the mount's own files through a new mount, which has nothing cached."""
@@ -114,9 +136,7 @@ class UpkeepBenchmark:
             while restart_every_s and restarts < self._cluster.n and not ended.wait(restart_every_s):
                 after |= self._servers_cpu_s()  # The kernel forgets a process's time when it exits.
                 self._step(f"restarting server {restarts}")
-                processes.stop(self._cluster, [restarts])
-                processes.start_and_wait(self._cluster, [restarts], self._system.arguments)
-                require_running(self._cluster, [restarts])
+                self._restart([restarts])
                 restarts += 1
             job = {"job": name, **usage.result(), "restarts": restarts}
             job |= {"transactions": len(waits.result()), "longest_transaction_s": max(waits.result())}

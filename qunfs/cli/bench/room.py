@@ -133,6 +133,8 @@ def _measure_upkeep(
                             run.run_scheduled(scheduled_s)
                     else:  # The sizes take turns at each job, because a machine's speed drifts.
                         for jobs in zip(*(run.run_jobs() for run in runs), strict=True):
+                            for small in runs[:-1]:
+                                small.repeat_scan()
                             on_job(*jobs)
             except (Interrupted, LocalError, OSError) as error:
                 if not results:

@@ -99,6 +99,9 @@ def test_room_reports_every_upkeep_job_at_both_sizes(place, tmp_path):
         assert min(job["command_s"], job["servers_s"], job["memory_mib"], job["transactions"]) > 0
         assert job["growth"]["fixed_loop_s"] == pytest.approx(job["fixed_loop_s"] / tenth["fixed_loop_s"], rel=1e-3)
         assert job["growth"]["processor_s"] == pytest.approx(job["processor_s"] / tenth["processor_s"], rel=1e-3)
+    for scan in small["jobs"][3:]:
+        least, median, most = scan["runs_processor_s"]
+        assert least <= scan["processor_s"] == median <= most
     assert large["jobs"][1]["restarts"] > 0
     assert large["jobs"][3]["copies_percent"] >= 100
 
