@@ -88,6 +88,17 @@ class ForgedTimes(ForgedBarriers):
     AHEAD = 1 << 60
 
 
+class _ForgedThenWrong(ForgedBarriers):
+    """A replica that forges barriers, which no client can prove, and returns wrong data once a file exists."""
+
+    def __init__(self, cue: Path, *arguments: Any, **named: Any) -> None:
+        super().__init__(*arguments, **named)
+        self._cue = cue
+
+    def lie(self, reply: Reply, objects: Objects) -> Reply:
+        return wrong_data(wrong_answers(reply)) if self._cue.exists() else super().lie(reply, objects)
+
+
 class Replay(LyingReplica):
     """A replica that replays its earlier histories, with their original authenticators."""
 
@@ -284,16 +295,22 @@ def main(arguments: Sequence[str] | None = None) -> int:
     cues.add_argument(
         "--while", dest="cue", type=Path, metavar="FILE", help="like --once, but lie only while FILE exists"
     )
+    cues.add_argument(
+        "--forge-until", type=Path, metavar="FILE", help="only forge barriers until FILE exists; for wrong-answers"
+    )
     given = parser.parse_args(arguments)
     cue, lasts = given.once or given.cue, given.cue is None
     if cue is not None and given.kind not in adaptive_liars.KINDS:
         parser.error(f"--kind {given.kind} lies from the beginning: leave out {'--once' if lasts else '--while'}")
+    if given.forge_until and given.kind != "wrong-answers":
+        parser.error(f"--kind {given.kind} has its own lies: leave out --forge-until")
+    replica = partial(_ForgedThenWrong, given.forge_until) if given.forge_until else _factory(given.kind, cue, lasts)
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     try:
         cluster = processes.set_to_serve(load(given.directory), given.server)
         cluster.data_directory(given.server)
         with processes.registered(cluster, given.server):
-            return _run(cluster, given.server, given.durability, _factory(given.kind, cue, lasts))
+            return _run(cluster, given.server, given.durability, replica)
     except QunfsError as error:
         print(f"qunfs: {error}", file=sys.stderr)
         return 1

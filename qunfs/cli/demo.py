@@ -124,6 +124,7 @@ def _run(
     transactions: int,
 ) -> str:
     """Run PostMark, or its replay without a mount, with faults.  Return the final table; raise LocalError if wrong."""
+    from qunfs.bench.harness.replicas import observed
     from qunfs.bench.workloads.postmark import postmark
     from qunfs.bench.workloads.postmark.mounted import check
     from qunfs.cli.demo_faults import FaultInjector
@@ -142,7 +143,9 @@ def _run(
     if not replay and (left := list(system.mountpoint.iterdir())):
         raise LocalError(f"PostMark deleted everything, yet the mount shows {len(left)} names")
     rates = [speed and speed * transactions for speed in story.speeds]
-    return summary(system.cluster.b, rates, _proofs(system, replay))
+    with observed(system) as servers:
+        lies = sum(int(status.get("lies", 0)) for status in servers.ask() if status)
+    return summary(system.cluster.b, rates, _proofs(system, replay), lies)
 
 
 def _proofs(system: "System", replay: "PostmarkReplay | None") -> list[Mapping[str, Any]]:

@@ -36,7 +36,8 @@ class FaultEvent:
 class FaultInjector:
     """The demo's stages: healthy, with ``b`` servers dead, and with the same servers lying.
 
-    No other server is touched, so at most ``b`` are ever faulty.
+    No other server is touched, so at most ``b`` are ever faulty.  A client stops asking a server that has given one
+    wrong answer, so until the last tenth the liars forge only histories.
     """
 
     def __init__(
@@ -53,6 +54,7 @@ class FaultInjector:
         ]
         self._start = time.monotonic()
         self._killed: list[int] = []
+        self._cue = system.directory / "wrong-answers"
         self._stage: tuple[int, float] | None = None
         """The tenth and the time at which the current stage began."""
         self.speeds: list[float | None] = []
@@ -80,6 +82,9 @@ class FaultInjector:
                 self.speeds.append(done / seconds if done and seconds >= _TIMED_SECONDS_MIN else None)
             self._steps.pop(0)[1]()
             self._stage = tenth, time.monotonic()
+        if self.lying and tenth >= TENTHS and not self._cue.exists():
+            self._cue.touch()
+            self._announce("lying", "now falsifying every answer")
 
     def _kill(self) -> None:
         """Kill the servers without waiting for them to exit, because the workload is running but not yet timed."""
@@ -95,13 +100,13 @@ class FaultInjector:
         self._pause(True)
         try:
             processes.wait_gone(self._killed, processes.STOP_SECONDS_MAX)
-            arguments = [*system.arguments, "--kind", LIE]
+            arguments = [*system.arguments, "--kind", LIE, "--forge-until", str(self._cue)]
             processes.start_and_wait(system.cluster, self.lying, arguments, module=system.as_server(LIAR_MODULE))
             time.sleep(REDIAL_MAX_S)  # The client reconnects within this time.
         finally:
             self._pause(False)
         self.roles |= dict.fromkeys(self.lying, f"killed, then lied ({LIE})")
-        self._announce("lying", "back, and falsifying every answer")
+        self._announce("lying", "back, and forging version histories")
         self.finished = True
 
     def _signal_postmark(self, paused: bool) -> None:

@@ -62,6 +62,7 @@ def test_the_client_catches_the_liar_and_the_table_comes_last(mounted, monkeypat
     table = out.rpartition("\n\n")[2]
     assert ("mounted on" in out) == mounted
     assert re.search(r"[1-9]\d* answers? from server 1 ", table)
+    assert int(re.search(r"false replies +([\d,]+)", table)[1].replace(",", "")) > 100
     assert RIGHT in table.splitlines()[-1]
 
 

@@ -29,12 +29,12 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
 
 
 @pytest.fixture
-def system(made: Cluster, running: Callable[..., None], fake_replica: str, monkeypatch: pytest.MonkeyPatch) -> System:
+def system(made: Cluster, running: Callable[..., None], fake_replica: str, monkeypatch, tmp_path: Path) -> System:
     """A system of fake replicas; the liar is one more of them."""
     running(*range(made.n))
     launch = processes.start
     monkeypatch.setattr(processes, "start", lambda c, s, _arguments, _module: launch(c, s, ["works"], fake_replica))
-    return System(made.directory, made, Path("/m"), Path("/s"), "sync")
+    return System(tmp_path, made, Path("/m"), Path("/s"), "sync")
 
 
 def pids_of(system: System) -> list[int | None]:
@@ -48,6 +48,7 @@ def test_each_stage_has_three_tenths_and_its_own_speed_and_one_server_is_faulty(
     for tenth, seconds in enumerate([50, 1, 1, 1, 2, 2, 2, 4, 4, 4], 1):
         story.advance(at(tenth))
         states.append(story.doing[1])
+        assert (system.directory / "wrong-answers").exists() == (tenth == 10)
         if story.doing[1] == "killed":
             assert processes.wait_gone([before[1]], processes.STOP_SECONDS_MAX) == []
             assert pids_of(system) == [before[0], None, *before[2:]]
@@ -66,7 +67,7 @@ def test_a_short_run_has_all_faults_and_no_speeds(system: System) -> None:
     story = FaultInjector(system, events.append)
     story.advance(at(2))
     story.complete()
-    assert (len(events), story.finished, story.speeds) == (2, True, [None] * 3)
+    assert (len(events), story.finished, story.speeds) == (3, True, [None] * 3)
 
 
 def test_a_liar_that_does_not_start_is_an_error(system: System, monkeypatch: pytest.MonkeyPatch) -> None:
