@@ -132,6 +132,15 @@ def test_without_postmark_the_comparison_says_so(place, tmp_path, monkeypatch, c
     ]
 
 
+def test_repeat_lengthens_the_short_turns(place, tmp_path, monkeypatch):
+    monkeypatch.setenv("PATH", str(tmp_path))
+    seconds = []
+    monkeypatch.setattr(interleaved_comparison, "compare_under", lambda *given: seconds.append(given[4]))
+    plan = fault_run_scheduler.Plan(Timing(0.1, 0.1, 1, 1), (20, 100), clients=(1,), short_turns_s=7)
+    compare(monkeypatch, plan, "--repeat", 3, "-b", 0, "-t", 0, "--out", tmp_path, "--in", place)
+    assert seconds == [21]
+
+
 def test_a_run_that_its_fault_missed_is_named_wherever_the_table_goes(place, tmp_path, monkeypatch, capsys):
     def counters(faults, fault, load, **_):
         if fault == "dead":
