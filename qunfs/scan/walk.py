@@ -43,7 +43,8 @@ _LONG_PAGE_BYTES: Final = 512 * 1024
 """Page size for a large directory, which is read in messages of its own."""
 _FILES_TOGETHER: Final = 256
 """Number of files per message, equal to Limits.queries_per_message_max."""
-_MESSAGES_AT_ONCE: Final = 8
+_MESSAGES_AT_ONCE: Final = 3
+"""Number of full messages in flight.  More would queue at busy replicas until the client resends them and repairs."""
 _READINGS_MAX: Final = 4
 """Maximum number of attempts to read a directory that keeps changing."""
 
