@@ -1,10 +1,13 @@
 """How many queries and how much memory a check takes."""
 
 from collections import Counter
+from random import Random
+from types import SimpleNamespace
 
 import pytest
+import trio
 
-from qunfs.objects.ids import ROOT
+from qunfs.objects.ids import ROOT, new_id
 from qunfs.scan.namespace_database import ScanDatabase, printable
 from qunfs.scan.walk import Walk
 from tests.support.damage import CheckedNamespace, N
@@ -28,6 +31,21 @@ async def test_many_objects_travel_together(bench: CheckedNamespace) -> None:
     count, methods = await trips(bench)
     assert methods == {"fsck.rows": 61, "attr.getattr": 300}
     assert count <= 1 + 6 * (60 // 16 // 6 + 1) + 6 * 2
+
+
+async def test_a_walk_queues_few_queries_at_one_quorum(bench: CheckedNamespace) -> None:
+    """Busy replicas need longer for a deep queue than the client waits before it resends."""
+    core, rng, sent = bench.checker(), Random(1), Counter()
+
+    async def query(*calls):
+        sent[int(trio.current_time())] += len(calls)
+        await trio.sleep(10)
+        return await core.query(*calls)
+
+    with ScanDatabase(N) as book:
+        files = [new_id(0, N, False, rng.getrandbits) for _ in range(2000)]
+        await Walk(SimpleNamespace(query=query), book, N, lambda _: None).from_ids(files)
+    assert list(sent.values()) == [768, 768, 464]
 
 
 async def test_progress_counts_the_files_too(bench: CheckedNamespace) -> None:
