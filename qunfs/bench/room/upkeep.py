@@ -118,8 +118,8 @@ class UpkeepBenchmark:
         self._step("pruning old versions")
         async with open_client(self._cluster, self._system.clients[0], REGISTRY) as core:
             chores = MaintenanceRunner(core, _PRUNE_SECONDS_MAX, lambda _: None)
-            for step in (chores.look, chores.rest, chores.rewrite):
-                await step()
+            await chores.rest()
+            await chores.rewrite()
         if chores.left:
             raise LocalError("; ".join(f"replica {server} {why}" for server, why in chores.left.items()))
 
