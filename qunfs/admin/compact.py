@@ -11,7 +11,6 @@ from qunfs.driver.client import QuClient
 from qunfs.fsck.expired_sessions import tidy
 from qunfs.fsck.removed_objects import end_removed
 from qunfs.health.replicas import cause_of
-from qunfs.health.status_queries import answers_of
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.messages import Chore
 from qunfs.protocol.model.quorum import mask_of
@@ -84,12 +83,17 @@ class MaintenanceRunner:
 
     async def look(self) -> None:
         """Refresh the replicas' statuses, except for those that were skipped without ever having replied."""
-        servers = {*self.statuses, *self._remaining()}
-        for server, answer in enumerate(await answers_of(self._core, servers, _REPLY_TIMEOUT_S)):
-            if answer:
-                self.statuses[server] = ReplicaStatus(answer)
-            elif server not in self.statuses:
-                self.left.setdefault(server, self._no_reply_reason(server))
+
+        async def refresh(server: int) -> None:
+            try:
+                await self._ask(server, Chore.NONE)
+            except _Skipped as reason:
+                if server not in self.statuses:
+                    self.left[server] = str(reason)
+
+        async with trio.open_nursery() as nursery:
+            for server in {*self.statuses, *self._remaining()}:
+                nursery.start_soon(refresh, server)
 
     async def bury(self) -> None:
         """Replace removed objects with tombstones, where they are old enough."""
@@ -176,7 +180,7 @@ class MaintenanceRunner:
     async def _ask(self, server: int, chore: Chore) -> ReplicaStatus:
         until = trio.current_time() + self._wait_s / 2
         while (status := await self._core.server_status(server, _REPLY_TIMEOUT_S, chore)) is None:
-            if server in self._core.why_unreached() or trio.current_time() > until:
+            if server in self.left or server in self._core.why_unreached() or trio.current_time() > until:
                 raise _Skipped(self._no_reply_reason(server))
         self.statuses[server] = ReplicaStatus(status)
         return self.statuses[server]

@@ -111,3 +111,12 @@ def test_one_that_fails_or_lies_is_named_and_holds_nobody_up(chore, change, why)
     assert list(left) == [1]
     assert why in left[1]
     assert replicas[-1].begun[-1][0] is Chore.REWRITE
+
+
+@pytest.mark.parametrize(("busy_s", "left"), [(WAIT_S / 3, []), (WAIT_S, [0])])
+def test_a_replica_that_is_busy_at_the_start_is_waited_for(busy_s, left):
+    class Busy(Replica):
+        def status(self, chore):
+            return super().status(chore) if trio.current_time() > busy_s else None
+
+    assert list(compacted([Busy(), *(Replica() for _ in range(5))])) == left
