@@ -17,7 +17,7 @@ from qunfs.protocol.client.query_rule import (
     newest_snapshot,
     unanimous_answer,
 )
-from qunfs.protocol.client.quorum_rpc import PROBE_MAX_S, SLOW_TIMES
+from qunfs.protocol.client.quorum_rpc import PROBE_MAX_S, SLOW_FOR_S, SLOW_TIMES
 from qunfs.protocol.model.evidence import outvoted
 from qunfs.protocol.model.history import LogicalTimestamp, ObjectHistorySet
 from qunfs.protocol.model.lease import split_leases
@@ -141,6 +141,9 @@ class QueryRound(Reading):
         It is limited to the delay that any server may cause without counting as slow.
         """
         return min(_REPAIR_S * max(0, len(self.unsettled()) - 1), SLOW_TIMES * self.usual_s, PROBE_MAX_S)
+
+    def _gives_up_after_s(self) -> float:
+        return SLOW_FOR_S
 
     def unsettled(self) -> list[Item]:
         """Return the items that need a repair, given the replies so far."""

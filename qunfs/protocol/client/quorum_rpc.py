@@ -123,6 +123,10 @@ class Phase(metaclass=ABCMeta):
         """Return how long after its start the phase waits for silent servers, even those known to be slow."""
         return 0.0
 
+    def _gives_up_after_s(self) -> float:
+        """Return the length of silence after which :meth:`patience_s` no longer applies to a server."""
+        return math.inf
+
     def put_off(self) -> int:
         """Return the bitmap of the servers that replied that they cannot answer yet, and need a resend."""
         return 0
@@ -395,6 +399,11 @@ class QuorumRpc:
                 return False
         return True
 
+    def _awaited(self, phase: Phase, now: float) -> int:
+        """Return the bitmap of the reachable servers whose replies the phase still expects."""
+        limit_s = phase._gives_up_after_s()
+        return mask_of([s for s in self.reachable if now - self._missed.get(s, now) < limit_s]) & ~phase.replied
+
     def _judge(self, phase: Phase, now: float) -> None:
         replies = phase.replies
         is_early = replies < phase.sufficient and replies < len(phase.asked) and not phase.held_s
@@ -404,7 +413,7 @@ class QuorumRpc:
         outcome = phase.judge(False)
         if outcome is None and (now >= phase.settle_at or self._final(phase, now)):
             until = phase.began + phase.patience_s()
-            if now < until and mask_of(list(self.reachable)) & ~phase.replied:
+            if now < until and self._awaited(phase, now):
                 phase.settle_at = until
                 return
             phase.settle_at = math.inf

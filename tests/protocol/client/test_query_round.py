@@ -133,24 +133,46 @@ def test_what_a_reply_has_no_room_for_is_asked_for_again() -> None:
     assert client.counters["repairs"] == 0
 
 
+def _connected() -> QuorumRpc:
+    rpc = QuorumRpc(threshold(1))
+    for server in range(6):
+        rpc.connected(server, 0.0)
+    return rpc
+
+
+def _all_but_server_4_reply(rpc, count, now):
+    """Start a batch that is unsettled 70 ms later, and return it with the reply of server 4 that would settle it."""
+    record, items = method_at(1, OBJ), [_item() for _ in range(count)]
+    held = QueryReply((QueryResult(Code.OK, (record.lt,), LONG, (Shown(history_of(ZERO, record), b""),)),) * count)
+    for item in items:
+        item.everyone_whole = True
+    rpc.start(phase := QueryRound(threshold(1), _cache(), items, range(6), 0, False, 100), now)
+    for server in range(4):
+        rpc.receive(server, held.pack(phase.number), now + 0.02)
+    rpc.tick(now + 0.06)
+    rpc.receive(5, QueryReply(_reply(LONG).results * count).pack(phase.number), now + 0.07)
+    return phase, held.pack(phase.number)
+
+
 @pytest.mark.parametrize(("count", "waits"), [(1, False), (100, True)])
 def test_only_a_batch_waits_for_a_slow_server(count, waits) -> None:
-    """Servers 0 to 4 hold a version, which is not proven without server 4.  It replies late, or never."""
-    record = method_at(1, OBJ)
-    held = QueryResult(Code.OK, (record.lt,), LONG, (Shown(history_of(ZERO, record), b""),))
     for replies in (True, False):
-        rpc, items = QuorumRpc(threshold(1)), [_item() for _ in range(count)]
-        for item in items:
-            item.everyone_whole = True
-        for server in range(6):
-            rpc.connected(server, 0.0)
-        rpc.start(phase := QueryRound(threshold(1), _cache(), items, range(6), 0, False, 100), 0.0)
-        for server in range(4):
-            rpc.receive(server, QueryReply((held,) * count).pack(phase.number), 0.02)
-        rpc.tick(0.06)
-        rpc.receive(5, QueryReply(_reply(LONG).results * count).pack(phase.number), 0.07)
+        rpc = _connected()
+        phase, missing = _all_but_server_4_reply(rpc, count, 0.0)
         assert bool(rpc.finished) != waits
         if replies:
-            rpc.receive(4, QueryReply((held,) * count).pack(phase.number), 0.1)
+            rpc.receive(4, missing, 0.1)
         rpc.tick(0.161)  # Eight round trips are the limit, however many repairs follow.
         assert (len(rpc.finished), len(phase.unsettled())) == (1, 0 if waits and replies else count)
+
+
+def test_batches_stop_waiting_for_a_mute_server_until_it_replies() -> None:
+    rpc, waited = _connected(), []
+    for now in (0.0, 1.0, 2.5, 3.0, 20.0):
+        rpc.finished.clear()
+        _, missing = _all_but_server_4_reply(rpc, 100, now)
+        waited.append(not rpc.finished)
+        rpc.tick(now + 0.161)
+        if now == 3.0:
+            rpc.receive(4, missing, 10.0)
+    assert waited == [True, True, False, False, True]
