@@ -180,8 +180,10 @@ class MaintenanceRunner:
     async def _ask(self, server: int, chore: Chore) -> ReplicaStatus:
         until = trio.current_time() + self._wait_s / 2
         while (status := await self._core.server_status(server, _REPLY_TIMEOUT_S, chore)) is None:
-            if server in self.left or server in self._core.why_unreached() or trio.current_time() > until:
+            may_be_busy = cause_of(self._core.why_unreached().get(server)) == "time-out"
+            if server in self.left or not may_be_busy or trio.current_time() > until:
                 raise _Skipped(self._no_reply_reason(server))
+            self._show(f"waiting for replica {server}, which does not answer")
         self.statuses[server] = ReplicaStatus(status)
         return self.statuses[server]
 

@@ -48,7 +48,7 @@ class Odd(Replica):
         return self._change(told) if self._chore in dict(self.begun) else told
 
 
-def compacted(replicas):
+def compacted(replicas, why_unreached=dict):
     async def server_status(server, timeout_s, chore=Chore.NONE):
         told = replicas[server].status(chore)
         await trio.sleep(timeout_s if told is None else 0.001)
@@ -56,7 +56,7 @@ def compacted(replicas):
 
     async def run():
         cluster = SimpleNamespace(n=len(replicas), quorums=threshold(1, 1) if len(replicas) > 1 else threshold(0, 0))
-        core = SimpleNamespace(cluster=cluster, server_status=server_status, why_unreached=dict)
+        core = SimpleNamespace(cluster=cluster, server_status=server_status, why_unreached=why_unreached)
         chores = MaintenanceRunner(core, WAIT_S, lambda _: None)
         with trio.fail_after(200 * WAIT_S):
             for step in (chores.look, chores.bury, chores.rest, chores.rewrite, chores.look):
@@ -113,10 +113,13 @@ def test_one_that_fails_or_lies_is_named_and_holds_nobody_up(chore, change, why)
     assert replicas[-1].begun[-1][0] is Chore.REWRITE
 
 
-@pytest.mark.parametrize(("busy_s", "left"), [(WAIT_S / 3, []), (WAIT_S, [0])])
-def test_a_replica_that_is_busy_at_the_start_is_waited_for(busy_s, left):
+@pytest.mark.parametrize(
+    ("busy_s", "why", "left"),
+    [(12, {}, []), (12, {0: "timed out"}, []), (12, {0: "Connection refused"}, [0]), (WAIT_S, {}, [0])],
+)
+def test_a_replica_that_is_busy_at_the_start_is_waited_for(busy_s, why, left):
     class Busy(Replica):
         def status(self, chore):
             return super().status(chore) if trio.current_time() > busy_s else None
 
-    assert list(compacted([Busy(), *(Replica() for _ in range(5))])) == left
+    assert list(compacted([Busy(), *(Replica() for _ in range(5))], lambda: why)) == left
