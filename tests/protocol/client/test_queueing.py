@@ -172,6 +172,7 @@ def test_a_joint_update_asks_for_turns_if_only_one_of_its_objects_has_them():
     assert joint.client.counters["turns asked for"] == 1
 
 
+@pytest.mark.pure
 def test_a_crowd_returns_to_the_queue_when_turns_end(monkeypatch):
     monkeypatch.setattr(time_slicing, "_DURATION_S", 1.5)
     site = Crowd().add(20)
@@ -281,6 +282,7 @@ def test_a_client_that_keeps_repairing_at_the_front_asks_for_turns():
     assert context.counters["turns asked for"] == 1
 
 
+@pytest.mark.pure
 def test_races_before_a_repair_at_the_front_are_not_counted_twice():
     site = Crowd().add(1)
     site.run(0.1)
@@ -355,6 +357,7 @@ def test_three_clients_that_pause_between_updates_need_no_turns(seed):
     Crowd(seed=seed).add(3, Pausing).check(seconds=3.0)
 
 
+@pytest.mark.pure
 def test_a_crowd_does_not_recall_a_lease_that_is_over(monkeypatch):
     context, lease, sent = Worker(Crowd(), 1).client._context, bytes(LEASE_BYTES), []
 

@@ -96,6 +96,7 @@ def test_older_protocols_have_no_hints(lockers):
     assert first.client.rpc.counters["requests"] == sent
 
 
+@pytest.mark.pure
 def test_watches_are_bounded(monkeypatch):
     monkeypatch.setattr(row_watches, "WATCHES_MAX", 2)
     watches = RowWatches()

@@ -1,5 +1,7 @@
 """What a replica reads for its status and for a page of a list does not grow with its store."""
 
+import pytest
+
 from qunfs.protocol.model.change_feed_pages import START
 from qunfs.protocol.model.operation import FINAL_KEY
 from qunfs.protocol.replica import change_feed_replies
@@ -45,6 +47,7 @@ def rows_read(count):
     return found
 
 
+@pytest.mark.pure
 def test_no_request_reads_more_rows_in_a_larger_store(monkeypatch):
     monkeypatch.setattr(change_feed_replies, "ROWS_MAX", PAGE)
     small = rows_read(10)
