@@ -392,6 +392,7 @@ def test_a_client_that_is_told_to_queue_does_not_race_again():
     assert worker.client.counters["retries"] == 1
 
 
+@pytest.mark.pure
 def test_an_operation_that_keeps_losing_the_front_asks_for_turns():
     site, _ = _waiter()
     for replica in site.replicas.values():
