@@ -12,6 +12,7 @@ from typing import Final
 from qunfs.admin.servers import upkeep_pid
 from qunfs.admin.upgrade import RunningReleases, next_step
 from qunfs.block_server.supervisor import block_pid
+from qunfs.blocks.messages import Status
 from qunfs.health.codes import Code, Problem
 from qunfs.health.problems import problems
 from qunfs.health.replicas import OTHER_RELEASE, REMEDIES, newest, what_is_missing
@@ -39,10 +40,18 @@ def causes(view: ClusterView) -> list[Problem]:
         return found[:1]
     return [
         replace(one, detail=_detail(view, one), remedy=advice_for(view.client, _remedy(view, one)))
-        for one in found
+        for one in map(_with_disk_errors, found)
         if codes.isdisjoint(_FOLLOWS_FROM.get(one.code, ()))
         and not (one.code is Code.BLOCK_SERVER_DOWN and one.server in silent)
     ]
+
+
+def _with_disk_errors(one: Problem) -> Problem:
+    """Return a problem, reworded if it is that of a block server that replied with a disk error."""
+    if one.code is Code.BLOCK_SERVER_DOWN and one.detail.endswith(Status.DISK_FAILED.name):
+        text = f"block server {one.server}: cannot read its disk"
+        return replace(one, summary=text, detail="", remedy=Code.BLOCK_SERVER_FAILING.remedy)
+    return one
 
 
 def _detail(view: ClusterView, one: Problem) -> str:

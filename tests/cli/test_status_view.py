@@ -9,6 +9,7 @@ import pytest
 
 from qunfs import cluster
 from qunfs.cli import status_view
+from qunfs.health.codes import Code
 from qunfs.health.view import ProbeResult, PublishedRecords
 from qunfs.host.mounts import MountRecord
 from tests.support.commands import here
@@ -66,6 +67,13 @@ def test_a_stopped_cluster_is_one_line(show):
     lines = show(down=ALL, records=PublishedRecords())
     assert (len(lines), codes(lines), commands(lines)) == (1, ["DOWN"], ["qunfs up 'my c'"])
     assert {"UNAVAILABLE", "BLOCK_SERVER_DOWN"} < set(codes(show("--verbose", down=ALL)))
+
+
+def test_a_disk_error_is_not_blamed_on_the_network(show):
+    reason = "malformed message: the reply to a status query is DISK_FAILED"
+    lines = show(blocks={1: {"is_up": False, "reason": reason}})
+    assert codes(lines) == ["DEGRADED", "BLOCK_SERVER_DOWN"]
+    assert Code.BLOCK_SERVER_FAILING.remedy in " ".join(map(str.strip, lines))
 
 
 def test_the_check_of_a_stopped_cluster_names_up_and_keeps_its_lines(show):
