@@ -27,6 +27,7 @@ from qunfs.scan.replica_status import ReplicaStatus
 LOOK_S: Final = 0.3
 SILENT_S_MAX: Final = 30.0
 """Time after which a server that does not reply is no longer waited for."""
+FILES_DELETED: Final = "server {} runs on files that were deleted; for the remedy, see: qunfs status DIR"
 
 
 def discard(cluster: Cluster, server: int, force: bool) -> Path | None:
@@ -81,7 +82,7 @@ async def await_ready(
             if trio.current_time() - heard > SILENT_S_MAX:
                 raise LocalError(f"server {server} does not answer: start it, or see its log")
         elif (status := ReplicaStatus(answer)).has_deleted_files:
-            raise LocalError(f"server {server} runs on files that were deleted; for the remedy, see: qunfs status DIR")
+            raise LocalError(FILES_DELETED.format(server))
         elif status.is_ready:
             return rebuilt, litter.by_client()
         else:

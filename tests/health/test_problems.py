@@ -124,6 +124,15 @@ def test_rebuilds_that_cannot_finish_point_to_salvage(made):
     assert "--salvage" not in problems(view_of(made, **CASES["REPLICA_REBUILDING"]))[0].remedy
 
 
+def test_servers_with_deleted_files_are_rebuilt_one_at_a_time(made):
+    deleted = {"files_deleted": True}
+    view = view_of(made, {0: deleted, 1: deleted})
+    assert [action for action in Action if not obstacles(view, action, 0)] == [Action.REBUILD]
+    assert obstacles(view, Action.REBUILD, 2)
+    view = view_of(made, {0: {"stage": "learning"}, 1: deleted, 2: deleted})
+    assert codes(obstacles(view, Action.REBUILD, 1)) == ["REPLICA_REBUILDING"]
+
+
 def test_links_to_a_server_do_not_block_its_replacement(made):
     view = view_of(made, everywhere(unreached=[(0, "timed out")]) | {0: {"unreached": [(1, "timed out")]}})
     assert not obstacles(view, Action.REPLACE, 0)

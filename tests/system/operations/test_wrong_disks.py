@@ -62,6 +62,14 @@ def test_late_and_swapped_disks_are_awaited_and_left_untouched(tmp_path):
         (data(2) / "journal").unlink()
         await_problems(made, ("DATA_DELETED", 1), ("DATA_DELETED", 2))
         assert qunfs("rebuild", made.directory, "--server", 1).returncode == 1
+        keys = (made.directory / "clients").rename(tmp_path / "keys")
+        assert qunfs("rebuild", made.directory, "--server", 1).returncode == 1
+        assert qunfs("rebuild", made.directory, "--server", 0).returncode == 0
+        keys.rename(made.directory / "clients")
+        done("rebuild", made.directory, "--server", 1, "--from-nothing")
+        await_problems(made, ("DATA_DELETED", 2))
+        done("rebuild", made.directory, "--server", 2, "--from-nothing")
+        await_problems(made)
 
 
 def test_a_server_on_an_old_image_reports_lost_blocks_until_it_is_rebuilt(tmp_path):
