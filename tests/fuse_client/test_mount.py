@@ -3,6 +3,7 @@
 import errno
 import os
 import random
+import select
 import signal
 import subprocess
 import sys
@@ -17,6 +18,7 @@ import trio
 
 from qunfs.fuse_client.binding.session import device_descriptors
 from qunfs.fuse_client.mount import MountOptions, serve
+from qunfs.host.processes import children_of
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
@@ -137,8 +139,11 @@ def test_a_crash_between_write_and_report_is_mended_at_the_next_open(mounter, na
     fds = [os.open(mount.path / name, os.O_WRONLY) for name in ("grown", "same size")]
     os.pwrite(fds[0], b"0123456789", 0)
     os.pwrite(fds[1], b"54321", 0)
+    (notifier,) = map(os.pidfd_open, children_of(mount.process.pid))
     mount.process.kill()
     mount.wait()
+    select.select([notifier], [], [])  # Its exit ends the connection, and aborts requests that are under way.
+    os.close(notifier)
     for fd in fds:
         with refused(errno.ENOTCONN):
             os.close(fd)
