@@ -68,7 +68,8 @@ def test_updates_that_must_survive_are_brought_to_the_disk(place: Path) -> None:
 
 def test_counter_draws_plots_and_prints_a_table(place: Path, tmp_path: Path) -> None:
     plots, file = tmp_path / "plots", tmp_path / "counter.json"
-    ended = bench("counter", "--faults", "0", "--clients", "1", *QUICK, "--in", place, "--plot", plots, "--json", file)
+    brief = (*QUICK, "--seconds", "3")  # A projection needs a measurable CPU time, even on a busy machine.
+    ended = bench("counter", "--faults", "0", "--clients", "1", *brief, "--in", place, "--plot", plots, "--json", file)
     assert ended.returncode == 0, ended.stderr
     assert "projected" in ended.stdout
     assert complaints(json.loads(file.read_text())) == []
@@ -366,7 +367,7 @@ def _ratio(one: dict[str, Any], other: dict[str, Any]) -> object:
     [
         ("work --steps untar,zip", "'zip' is not a step"),
         ("postmark --also nocto", "--floor"),
-        ("counter --pbft --faults 0", "needs a fault"),
+        ("counter --pbft --faults 0", "--faults"),
     ],
 )
 def test_what_cannot_be_compared_is_refused(words: str, why: str) -> None:
