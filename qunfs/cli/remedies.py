@@ -16,6 +16,7 @@ from qunfs.blocks.messages import Status
 from qunfs.health.codes import Code, Problem
 from qunfs.health.problems import problems
 from qunfs.health.replicas import OTHER_RELEASE, REMEDIES, newest, what_is_missing
+from qunfs.health.stop_safety import Action, obstacles
 from qunfs.health.view import ClusterView, advice_for
 from qunfs.host import processes, systemd_units, thread_status
 from qunfs.net.version_negotiation import RELEASE
@@ -77,6 +78,8 @@ def _remedy(view: ClusterView, one: Problem) -> str:
             return f"nothing listens at its address; {run}: qunfs up {where}"
         case Code.BLOCK_SERVER_DOWN if one.summary.endswith("time-out") and (pid := block_pid(cluster, server)):
             return _for_silent_process(pid, where)
+        case Code.DATA_DELETED if obstacles(view, Action.REBUILD, server):
+            return f"do not restart it; its rebuild must wait for the other problems; save the names now: {dump}"
         case Code.DATA_DELETED:
             return f"restart no server yet; to save the names and rebuild it, {run}: {dump} && {rebuild} --from-nothing"
         case Code.DATA_DAMAGED | Code.SERVER_LIES:

@@ -41,10 +41,10 @@ def obstacles(view: ClusterView, action: Action, server: int | None = None) -> l
     If the cluster tolerates no fault (t = 0), operations stall in any case, so it is enough that nothing else is wrong.
     A resize tolerates no other fault, because it retires all servers at once.
     """
-    found = faults(view, action)
-    others = [one for one in found if server is None or one.server != server]
+    others = [one for one in faults(view, action) if server is None or one.server != server]
     # Servers whose files were deleted have their data until they stop, so they can rebuild each other in turn.
-    if action is Action.REBUILD and any(one.code is Code.DATA_DELETED and one.server == server for one in found):
+    # Only the first may begin, or commands that run at the same time would all pass.
+    if action is Action.REBUILD and server in sorted(view.status.those(lambda one: one.has_deleted_files))[:1]:
         others = [one for one in others if one.code is not Code.DATA_DELETED]
     # Ignore broken links to a server that is being replaced.  A server that stays needs its links to come back.
     if action is Action.REPLACE:

@@ -69,6 +69,12 @@ def test_a_stopped_cluster_is_one_line(show):
     assert {"UNAVAILABLE", "BLOCK_SERVER_DOWN"} < set(codes(show("--verbose", down=ALL)))
 
 
+@pytest.mark.parametrize(("blocks", "servers"), [({}, ["1"]), ({3: {"losses": 1}}, [])])
+def test_deleted_files_get_only_a_rebuild_that_is_allowed(show, blocks, servers):
+    lines = show(replicas={server: {"files_deleted": True} for server in (1, 3)}, blocks=blocks)
+    assert re.findall(r"--server (\d)", " ".join(commands(lines))) == servers
+
+
 def test_a_disk_error_is_not_blamed_on_the_network(show):
     reason = "malformed message: the reply to a status query is DISK_FAILED"
     lines = show(blocks={1: {"is_up": False, "reason": reason}})

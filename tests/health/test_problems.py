@@ -128,7 +128,7 @@ def test_servers_with_deleted_files_are_rebuilt_one_at_a_time(made):
     deleted = {"files_deleted": True}
     view = view_of(made, {0: deleted, 1: deleted})
     assert [action for action in Action if not obstacles(view, action, 0)] == [Action.REBUILD]
-    assert obstacles(view, Action.REBUILD, 2)
+    assert [server for server in range(6) if not obstacles(view, Action.REBUILD, server)] == [0]
     view = view_of(made, {0: {"stage": "learning"}, 1: deleted, 2: deleted})
     assert codes(obstacles(view, Action.REBUILD, 1)) == ["REPLICA_REBUILDING"]
 
