@@ -8,6 +8,7 @@ import os
 import subprocess
 import sys
 from contextlib import ExitStack
+from dataclasses import replace
 from multiprocessing.managers import BaseManager
 from pathlib import Path
 from types import SimpleNamespace
@@ -16,6 +17,7 @@ from tests.compat.rolling import load
 from tests.compat.rolling.releases import THIS
 from tests.support.programs import done
 from tests.support.rfc1813 import FILE_SYNC, GUARDED
+from tests.support.unusual_callers import build
 from tests.system.checker.running import MOUNTS, STRETCH, WORKERS, Plan, Program, Round
 from tests.system.operations import paced
 
@@ -84,6 +86,8 @@ class Users:
 
     def __init__(self, histories):
         self._histories, self._stack, self._rounds, self._written = histories, ExitStack(), [], b""
+        lacking = build(histories)
+        self._plan = replace(PLAN, callers=[name for name in PLAN.callers if name not in lacking])
 
     def begin(self):
         """Mount, take the snapshot, and start the programs that work throughout."""
@@ -115,7 +119,7 @@ class Users:
 
     def begin_round(self):
         machines = SimpleNamespace(system=SimpleNamespace(directory=TOP))
-        self._rounds.append(OpenRound(machines, PLAN, len(self._rounds), self._histories, self._stack))
+        self._rounds.append(OpenRound(machines, self._plan, len(self._rounds), self._histories, self._stack))
         self._rounds[-1].begin()
         self.go_on()
 
