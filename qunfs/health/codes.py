@@ -38,7 +38,11 @@ class Code(Enum):
     NO_SPACE = CRITICAL, NONE, "nothing can be created until there is free space; removing still works"
     BLOCKS_UNWRITABLE = CRITICAL, NONE, "start more block servers, or free space on them"
     RESIZE_PAUSED = CRITICAL, NONE, "if qunfs resize has exited, rerun or --cancel it on its machine: qunfs resize DIR"
-    TOO_FEW_DISKS = WARNING, NONE, "bring back their disks; if those are gone for good: qunfs dump DIR FILE --salvage"
+    TOO_FEW_DISKS = (
+        WARNING,
+        NONE,
+        "bring back their disks; if those are gone for good: qunfs down DIR && qunfs dump DIR FILE --salvage",
+    )
     DATA_MISSING = WARNING, VOTES | METADATA, "restart it with its own disk; to rebuild it instead, start all others"
     REPLICA_DOWN = WARNING, VOTES | METADATA, "check the network, and its log"
     REPLICA_STARTING = WARNING, VOTES, "start the other servers, or repair its links"
