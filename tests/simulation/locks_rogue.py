@@ -8,7 +8,7 @@ from qunfs.locks.ranges import EVERYTHING, Span
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, client_of
 from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX
-from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.errors import OperationRefused, QunfsError, cause_of
 from qunfs.protocol.model.operation import Credentials
 from tests.simulation.files import Core
 from tests.simulation.locks_oracles import CELLS, RECORD
@@ -50,7 +50,9 @@ class Intruder(Process):
     async def _publish(self, obj: int, claim: Claim, claims: ClaimClient | None = None) -> FileClaims | None:
         try:
             return await (claims or self._claims).publish(obj, claim, MALLORY, is_new=True)
-        except OperationRefused:
+        except QunfsError as error:
+            if not isinstance(cause_of(error), OperationRefused):  # A refused retry raises OutcomeUnknown.
+                raise
             return None
 
     async def _breaking(self, obj: int, victim: Claim | None) -> bool:
