@@ -58,7 +58,7 @@ def require_spare(loaded: Cluster, fresh: Sequence[int], others: Sequence[int]) 
         )
     raise LocalError(
         f"{who} {'has' if len(fresh) == 1 else 'have'} no data any more, {limit}: bring the data back if "
-        "a disk is merely not mounted; otherwise save the rest with: qunfs dump DIR FILE --salvage"
+        "a disk is merely not mounted; otherwise save the rest with: qunfs down DIR && qunfs dump DIR FILE --salvage"
     )
 
 
