@@ -32,6 +32,7 @@ def test_many_seeds_walk_every_path() -> None:
     plans += [burials_plan(seed, b=b, t=t) for b, t in ((1, 2), (2, 2), (3, 3)) for seed in range(1000, 1006)]
     plans += [burials_plan(seed, levels=((0, 1), (0, 1))) for seed in range(1000, 1002)]
     plans += [Plan(7024, 3, mode="liveness", workload="burials")]  # an object that came in parts rests and wakes
+    plans += [burials_plan(1064)]  # an update runs, and its answer is lost
     tally = clean(plans, len(os.sched_getaffinity(0)))
     assert [path for path in PATHS["burials"] if not tally.total[path]] == []
     assert tally.vain("burials") == []

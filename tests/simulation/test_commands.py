@@ -40,7 +40,8 @@ def test_a_range_ends_with_what_was_seen(capsys: pytest.CaptureFixture[str]) -> 
     told = capsys.readouterr().out.splitlines()
     assert told[0].startswith("2 seeds, 0 violations; 40 operations begun, ")
     assert told[1] == "sometimes:"
-    assert "           1  adopted" in told
+    copies = sum(run(Plan(seed)).seen["copy accepted"] for seed in (1, 2))
+    assert told[2].split() == [str(copies), "copy", "accepted"]
 
 
 def test_a_violation_is_named_and_replayed(violating: Outcome, capsys: pytest.CaptureFixture[str]) -> None:

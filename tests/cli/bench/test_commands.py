@@ -367,7 +367,7 @@ def _ratio(one: dict[str, Any], other: dict[str, Any]) -> object:
     [
         ("work --steps untar,zip", "'zip' is not a step"),
         ("postmark --also nocto", "--floor"),
-        ("counter --pbft --faults 0", "--faults"),
+        ("counter --pbft --faults 0", "--pbft needs"),
     ],
 )
 def test_what_cannot_be_compared_is_refused(words: str, why: str) -> None:
