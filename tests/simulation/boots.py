@@ -39,6 +39,7 @@ class Misbooted(Forgetful):
 
     def _boot(self) -> None:
         super()._boot()
+        self.last_ran_wrong = self._wrong  # Its replies from that disk still count after it has stopped.
         self.replica._life._on_loss = self._begins_incarnation
 
     def _begins_incarnation(self) -> None:
@@ -133,13 +134,19 @@ class BootsWorld(DisksWorld):
         """Schedule starts with wrong disks, and then with the right ones."""
         chance, seconds = self._disks, self._disks.choice(WRONG_FOR_S)
         count = chance.choice((1, 2, 2, chance.randint(1, most), most))
-        for server in chance.sample(self._forgetful, min(count, most)):
+        for server in chance.sample(self._forgetful, most if self._are_all_missing() else min(count, most)):
             self.clock.after(chance.random() * seconds / 2, lambda server=server: self._give_wrong_disk(server))
             self.clock.after(seconds + chance.random() * seconds, lambda server=server: server.start_with(server.right))
         self._returned_at = self.clock.now + 2 * seconds
 
+    def _are_all_missing(self) -> bool:
+        """Return whether all servers now start empty, which hardly ever happens by chance."""
+        return self.is_overwhelmed and self.plan.seed % 25 == 24
+
     def _give_wrong_disk(self, server: Misbooted) -> None:
         chance, kind, rows = self._disks, self._disks.choice(KINDS), MemoryRows()
+        if self._are_all_missing():
+            kind = "missing"
         if kind == "right":
             rows = server.right
         elif kind == "swapped":
@@ -152,7 +159,7 @@ class BootsWorld(DisksWorld):
 
     def wrong_disk_passed(self, server: Misbooted) -> None:
         """Check that only a quorum of wrong disks and liars lets a server continue with a wrong disk."""
-        wrong = [one.index for one in self.servers if one in self._liars or one._wrong]
+        wrong = [one.index for one in self.servers if one in self._liars or one._wrong or one.last_ran_wrong]
         if not (self.was_misled or (self.is_overwhelmed and self.quorums.contains_quorum(mask_of(wrong)))):
             raise Violation(f"disks: {server.address} continues with a wrong disk")
         self.seen["wrong disks passed"] += not self.was_misled

@@ -20,6 +20,10 @@ def test_a_few_seeds_break_no_rule() -> None:
     assert [path for path in ("waits for a disk", "incarnations begun", "salvages") if not total[path]] == []
 
 
+def test_the_right_disks_work_after_all_servers_have_passed_for_new() -> None:
+    assert clean([plan(524)]).total["wrong disks passed"] == 1
+
+
 @pytest.mark.pure
 def test_an_incarnation_that_cannot_be_rebuilt_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Beginning, "_can_be_rebuilt", lambda self: len(self._begins) >= self._quorums.q - 1)
