@@ -104,6 +104,7 @@ class Misbooted(Forgetful):
         if self._wrong and stage >= Stage.LEARNING:
             self.left.append(self.right)
             self.right, self._wrong, self._counts_still = self._rows, False, True
+            self.last_ran_wrong = False
             world.oracles.lost(self.index)
         super()._conclude(sends)
 

@@ -353,7 +353,7 @@ class Beginning:
         said = [life.start for life in map(self._said, self._begins) if life.number == number]
         said = [start for start in said if count_of(start) < count_of(latest) + _AHEAD_MAX]
         if self._life == UNKNOWN and number == 0:
-            said = []  # A server that passes for new must not outdate a real disk that is only missing.
+            said = []  # A first start must not outdate a real disk that is only missing.
         start = start_after(max([latest, *said]), self._now)
         self._starts = [*self._starts, start][-_STARTS_KEPT:]
         self._life = Life(number, start)
