@@ -10,6 +10,7 @@ from typing import Final
 import trio
 
 from qunfs.admin.empty_start import require_may_start_empty, require_redundancy
+from qunfs.admin.servers import start
 from qunfs.base.paths import require_link_target
 from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster
@@ -40,10 +41,24 @@ def discard(cluster: Cluster, server: int, force: bool) -> Path | None:
     if force:
         # Check now, or the start would be refused only after the data is gone.
         require_may_start_empty(cluster, [server])
+        systemd_units.stop(cluster, [server])
     else:
-        stop_safety.require(collect_servers(cluster), stop_safety.Action.REBUILD, server)
-    systemd_units.stop(cluster, [server])
+        _stop_if_spare(cluster, server)
     return set_data_aside(cluster, server)
+
+
+def _stop_if_spare(cluster: Cluster, server: int) -> None:
+    """Stop a server if the others can rebuild it.  Otherwise leave it running, and raise LocalError."""
+    stop_safety.require(view := collect_servers(cluster), stop_safety.Action.REBUILD, server)
+    options = processes.options_of(processes.replica_pid(cluster, server) or 0) or []
+    if not systemd_units.stop(cluster, [server]) or server in view.status.those(lambda one: one.has_deleted_files):
+        return  # It already counted as faulty.
+    # Simultaneous commands all pass the first check, but the last one to stop its server sees the others.
+    try:
+        stop_safety.require(collect_servers(cluster), stop_safety.Action.REBUILD, server)
+    except LocalError:
+        start(cluster, [server], [option for option in options if option != "--accept-loss"], lambda _: None)
+        raise
 
 
 def require_own_data(cluster: Cluster, server: int) -> None:

@@ -8,11 +8,15 @@ import msgpack
 import pytest
 
 from qunfs import cluster
+from qunfs.admin.rebuild import discard
 from qunfs.cluster import Cluster, config_updates
+from qunfs.host import processes, systemd_units
 from qunfs.protocol.model.errors import LocalError
 from qunfs.server.store import open_store
+from tests.support.clusters import ASYNC, up
 from tests.support.commands import here
 from tests.support.files_as_found import files_in
+from tests.support.programs import done, eventually, qunfs
 
 COMMANDS = ["rebuild {} --server 2 --from-nothing --force", "server replace {} 2 --force"]
 
@@ -49,3 +53,17 @@ def test_nothing_changes_while_the_linked_disk_is_missing(stopped: Cluster, tmp_
     with pytest.raises(LocalError, match="mount its disk"):
         here(*[word.format(stopped.directory) for word in command.split()])
     assert (cluster.load(stopped.directory).version, os.listdir(tmp_path)) == (1, ["c"])
+
+
+@pytest.mark.full
+def test_a_server_keeps_its_data_if_another_stops_at_the_same_time(tmp_path: Path, monkeypatch) -> None:
+    done("init", c := tmp_path / "c", "-b", "0", "-t", "1")
+    with up(c, *ASYNC) as made:
+        eventually(lambda: qunfs("status", c).returncode == 0)
+        options, stop = processes.options_of(processes.replica_pid(made, 2)), systemd_units.stop
+        monkeypatch.setattr(systemd_units, "stop", lambda loaded, servers: stop(loaded, [1, *servers]))
+        with pytest.raises(LocalError):
+            discard(made, 2, force=False)
+        assert processes.replica_pid(made, 1) is None
+        assert processes.options_of(processes.replica_pid(made, 2)) == options
+        assert not list(made.data_directory(2).glob("old*"))
