@@ -2,6 +2,7 @@
 
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.protocol.replica import startup
+from qunfs.protocol.replica.incarnation_numbering import UNKNOWN, Life
 from qunfs.protocol.replica.startup import Beginning
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -70,3 +71,19 @@ def once_whole_always_whole() -> None:
 def damage_is_ignored() -> None:
     """A server gives up the disk that a damaged object still needs."""
     replace(startup._is_whole, lambda reply: "stage" not in reply.values)
+
+
+@mutant(
+    "a first start ignores the peers' counts",
+    RULE,
+    "tests/simulation/test_boots.py::test_the_right_disks_work_after_all_servers_have_passed_for_new",
+)
+def a_first_start_passes_the_peers() -> None:
+    """A server that started empty outdates its real disk, which is refused when it returns."""
+
+    def as_if_started_before(real, self, number):
+        if self._life == UNKNOWN:
+            self._life = Life(UNKNOWN.number, UNKNOWN.start + 1)
+        real(self, number)
+
+    wrap(Beginning._start_in, as_if_started_before)
