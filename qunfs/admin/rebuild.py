@@ -38,13 +38,14 @@ def discard(cluster: Cluster, server: int, force: bool) -> Path | None:
     require_redundancy(cluster, server)
     require_link_target(cluster.data_directory(server))
     require_own_data(cluster, server)
-    if force:
-        # Check now, or the start would be refused only after the data is gone.
-        require_may_start_empty(cluster, [server])
-        systemd_units.stop(cluster, [server])
-    else:
-        _stop_if_spare(cluster, server)
-    return set_data_aside(cluster, server)
+    with processes.maintenance_lock(cluster):
+        if force:
+            # Check now, or the start would be refused only after the data is gone.
+            require_may_start_empty(cluster, [server])
+            systemd_units.stop(cluster, [server])
+        else:
+            _stop_if_spare(cluster, server)
+        return set_data_aside(cluster, server)
 
 
 def _stop_if_spare(cluster: Cluster, server: int) -> None:
@@ -53,12 +54,13 @@ def _stop_if_spare(cluster: Cluster, server: int) -> None:
     options = processes.options_of(processes.replica_pid(cluster, server) or 0) or []
     if not systemd_units.stop(cluster, [server]) or server in view.status.those(lambda one: one.has_deleted_files):
         return  # It already counted as faulty.
-    # Simultaneous commands all pass the first check, but the last one to stop its server sees the others.
-    try:
-        stop_safety.require(collect_servers(cluster), stop_safety.Action.REBUILD, server)
-    except LocalError:
+    # Commands on several machines may all pass the first check, but the last to stop its server sees the others.
+    if found := stop_safety.obstacles(collect_servers(cluster), stop_safety.Action.REBUILD, server):
         start(cluster, [server], [option for option in options if option != "--accept-loss"], lambda _: None)
-        raise
+        raise LocalError(
+            f"server {server} was restarted with its data, because another went down meanwhile "
+            f"({stop_safety.describe(found)}); rebuild one server at a time"
+        )
 
 
 def require_own_data(cluster: Cluster, server: int) -> None:

@@ -389,6 +389,16 @@ def _writing(cluster: "Cluster") -> Iterator[None]:
 
 
 @contextlib.contextmanager
+def maintenance_lock(cluster: "Cluster") -> Iterator[None]:
+    """Serialize the commands that take a server out of service, so that each one's check sees what the last one did."""
+    with _writing(cluster):
+        lock = open_log(cluster.run_directory / "maintenance.lock")
+    with lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
+@contextlib.contextmanager
 def _pid_files_locked(cluster: "Cluster") -> Iterator[None]:
     """Lock the pid files within the block, so that of two processes starting a replica, one sees the other."""
     directory = os.open(cluster.run_directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

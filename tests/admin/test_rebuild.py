@@ -1,6 +1,8 @@
 """Setting a server's data aside, as ``rebuild --from-nothing`` and ``server replace`` do."""
 
 import os
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -67,3 +69,35 @@ def test_a_server_keeps_its_data_if_another_stops_at_the_same_time(tmp_path: Pat
         assert processes.replica_pid(made, 1) is None
         assert processes.options_of(processes.replica_pid(made, 2)) == options
         assert not list(made.data_directory(2).glob("old*"))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("verb", ["replace", "rotate"])
+def test_no_other_command_can_pass_the_guard_before_the_change_is_made(stopped, monkeypatch, verb) -> None:
+    change, lock = config_updates.rotate_server, stopped.run_directory / "maintenance.lock"
+
+    def change_while_locked(*args, **kwargs):
+        assert subprocess.run(["flock", "--nonblock", lock, "true"], check=False).returncode == 1
+        return change(*args, **kwargs)
+
+    monkeypatch.setattr(config_updates, "rotate_server", change_while_locked)
+    here("server", verb, stopped.directory, 2)
+    assert cluster.load(stopped.directory).version == 2
+
+
+@pytest.mark.full
+def test_only_one_of_several_simultaneous_replacements_is_made(tmp_path: Path) -> None:
+    done("init", c := tmp_path / "c", "-b", "0", "-t", "1")
+    with up(c, *ASYNC), ThreadPoolExecutor(3) as pool:
+        eventually(lambda: qunfs("status", c).returncode == 0)
+        codes = sorted(pool.map(lambda server: qunfs("server", "replace", c, server).returncode, "123"))
+        assert (codes, cluster.load(c).version, len(list(c.glob("servers/*/data/old*")))) == ([0, 1, 1], 2, 1)
+
+
+@pytest.mark.full
+def test_a_rebuilt_server_keeps_its_metrics_address(tmp_path: Path) -> None:
+    done("init", c := tmp_path / "c", "-b", "0", "-t", "1")
+    with up(c, *ASYNC, "--metrics", "0") as made:
+        eventually(lambda: qunfs("status", c).returncode == 0)
+        done("rebuild", c, "--server", 2, "--from-nothing")
+        assert processes.options_of(processes.replica_pid(made, 2)) == ["--durability", "sync", "--metrics", "0+"]
