@@ -390,11 +390,17 @@ def _writing(cluster: "Cluster") -> Iterator[None]:
 
 @contextlib.contextmanager
 def maintenance_lock(cluster: "Cluster") -> Iterator[None]:
-    """Serialize the commands that take a server out of service, so that each one's check sees what the last one did."""
+    """Keep other commands from rebuilding, replacing or rotating a server within the block.  Raises LocalError."""
     with _writing(cluster):
         lock = open_log(cluster.run_directory / "maintenance.lock")
     with lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise LocalError(
+                "nothing changed: another command is rebuilding, replacing or rotating a server; "
+                "try again when the cluster is healthy: qunfs status DIR"
+            ) from None
         yield
 
 

@@ -1,7 +1,6 @@
 """Setting a server's data aside, as ``rebuild --from-nothing`` and ``server replace`` do."""
 
 import os
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
@@ -74,15 +73,17 @@ def test_a_server_keeps_its_data_if_another_stops_at_the_same_time(tmp_path: Pat
 @pytest.mark.full
 @pytest.mark.parametrize("verb", ["replace", "rotate"])
 def test_no_other_command_can_pass_the_guard_before_the_change_is_made(stopped, monkeypatch, verb) -> None:
-    change, lock = config_updates.rotate_server, stopped.run_directory / "maintenance.lock"
+    change = config_updates.rotate_server
 
     def change_while_locked(*args, **kwargs):
-        assert subprocess.run(["flock", "--nonblock", lock, "true"], check=False).returncode == 1
+        with pytest.raises(LocalError):
+            discard(stopped, 1, force=True)
         return change(*args, **kwargs)
 
     monkeypatch.setattr(config_updates, "rotate_server", change_while_locked)
     here("server", verb, stopped.directory, 2)
     assert cluster.load(stopped.directory).version == 2
+    assert discard(cluster.load(stopped.directory), 1, force=True) is None
 
 
 @pytest.mark.full
