@@ -196,7 +196,7 @@ async def _check(mountpoint: Path, contents: Path) -> None:
         try:
             status = await trio.to_thread.run_sync(os.stat, mountpoint, abandon_on_cancel=True)
         except OSError as error:
-            if error.errno == errno.ENOTCONN:
+            if error.errno in (errno.ENOTCONN, errno.ECONNABORTED):  # The latter if the connection closes meanwhile.
                 raise LocalError(
                     f"{mountpoint}: the process of an earlier mount is gone (transport endpoint is not connected); "
                     f"first: {mounts.ending(mountpoint)}"

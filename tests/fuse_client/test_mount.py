@@ -17,7 +17,7 @@ import pytest
 import trio
 
 from qunfs.fuse_client.binding.session import device_descriptors
-from qunfs.fuse_client.mount import MountOptions, serve
+from qunfs.fuse_client.mount import MountOptions, _check, serve
 from qunfs.host.processes import children_of
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
@@ -129,6 +129,13 @@ def test_a_killed_mount_is_told_from_a_live_one(mounter, namespace):
     assert not refusal.ready
     assert "something is mounted there" in refusal.text()
     assert again.unmount() == 0
+
+
+@pytest.mark.parametrize("code", [errno.ENOTCONN, errno.ECONNABORTED])
+def test_a_dead_mount_is_recognized_while_its_connection_closes(tmp_path, monkeypatch, code):
+    monkeypatch.setattr("qunfs.fuse_client.mount.os", Mock(stat=Mock(side_effect=OSError(code, os.strerror(code)))))
+    with pytest.raises(LocalError, match="umount "):
+        trio.run(_check, tmp_path / "m", tmp_path / "contents")
 
 
 def test_a_crash_between_write_and_report_is_mended_at_the_next_open(mounter, namespace):
