@@ -35,6 +35,7 @@ def accept_any_text() -> None:
 
 def _as_bytes_or_escaped(error: UnicodeError) -> tuple[str | bytes, int]:
     """Handle an encoding error: restore a path's undecodable bytes unchanged, and escape any other character."""
+    assert isinstance(error, UnicodeEncodeError)
     try:
         return codecs.lookup_error("surrogateescape")(error)
     except UnicodeError:

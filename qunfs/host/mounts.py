@@ -242,7 +242,8 @@ def detach(mountpoint: Path, *, lazy: bool = False) -> None:
 def _read_record(path: Path) -> MountRecord:
     record = MountRecord(**json.loads(read_small(path, 16 << 20)))
     paths = {name: os.fsdecode(str(getattr(record, name)).encode(errors="surrogateescape")) for name in _PATHS}
-    return MountRecord(**asdict(record) | paths)
+    fields: dict[str, Any] = asdict(record) | paths
+    return MountRecord(**fields)
 
 
 def _record_file(cluster: "Cluster", pid: int) -> Path:

@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
@@ -192,7 +192,8 @@ def _view(answer: bytes) -> FileClaims:
 
 @lru_cache(maxsize=256)  # Each poll returns all claims, and few of them are new.
 def _claim(name: bytes, row: bytes) -> Claim:
-    asked, answered, is_exact, label, *lists, access, offers, missed = (*msgpack.unpackb(row), (), 0)[:10]
+    fields: list[Any] = [*msgpack.unpackb(row), (), 0]
+    asked, answered, is_exact, label, *lists, access, offers, missed = fields[:10]
     held, wanted, queued, offered = (tuple(Span(*span) for span in spans) for spans in (*lists, offers))
     claim = Claim(name, asked, answered, is_exact, label.decode(errors="replace"), held, wanted, queued, access)
     if offered or missed:

@@ -69,7 +69,7 @@ def compare_under(
     """
     end, first = time.monotonic() + seconds, min(levels, key=_rank)
     others = [fault for fault in faults if fault != HEALTHY and any(one.among([fault]) for one in levels)]
-    turns = compare(levels, loads, files, seconds / (1 + len(others)), step) | {"faults": {}}
+    turns: Figures = compare(levels, loads, files, seconds / (1 + len(others)), step) | {"faults": {}}
     with contextlib.ExitStack() as stack:
         baseline = first
         if first.among(others):  # The lowest level has faults of its own, so a second cluster must stay healthy.

@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from statistics import median
-from typing import Final
+from typing import Any, Final
 
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.replicas import observed
@@ -207,7 +207,7 @@ def _turn(job: ReadingJob, reader: ReaderMount, others: Sequence[int], tell: Tel
             if steps is _MOUNTS[-1]:
                 probes = _warm_opens(top / _DEEP, place.configuration["delay_ms"])
                 probes["stale_opens"] = stale_opens(place.root / _NOTE, top / _NOTE)
-    each_s = [part["mount_cpu_s"] for part in parts]
+    each_s: list[Any] = [part["mount_cpu_s"] for part in parts]
     total_s = None if None in each_s else significant(sum(each_s))
     return {**whole(parts, place.servers), "mount_cpu_s": total_s, **probes}
 
