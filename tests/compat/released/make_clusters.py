@@ -21,6 +21,10 @@ their files.
 From 734cec41 on, the client ann is confined to ./volume, where ./volume/plans has an ACL and a default ACL.  Server 5
 of the local cluster came from a card, and ``spare`` has the keys of another card, ``spare.card``, that is not used yet.
 
+From d9d83a0e on, the local cluster has a proof against the server ``liar``, in ./run and in the first client's
+register.  In the replicated one, gc has charged ann for a block that another client wrote, as ``clients`` shows, and
+the registers have the progress of an interrupted scrub.
+
 The archive of 51d6617 has no chain in flight, nothing of a second client, and no small writes to large files.
 """
 
@@ -77,6 +81,25 @@ host = Host(ipaddress.ip_address("192.0.2.7"), b"ann\\xff")
 boot = [monitor_list.BootId()] if hasattr(monitor_list, "BootId") else []
 monitor_list.MonitorList(pathlib.Path(sys.argv[1]), Quota("hosts", 9, 9)).add(host, *boot)
 """
+INTERRUPT_SCRUB = """
+import os, sys, trio, types
+from qunfs import cluster
+from qunfs.driver.registers import open_registers
+from qunfs.upkeep import job_progress
+
+async def main():
+    async with open_registers(cluster.load(sys.argv[1])) as registers:
+        await job_progress.ScrubPosition(registers).save(bytes.fromhex("80ff0001"), [2])
+        await job_progress.save_undecryptable(registers, [bytes.fromhex("0a1b2c3d")])
+        survey = types.SimpleNamespace(progress=print)
+        async with job_progress.publishing(registers, "scrub", survey):
+            survey.progress("blocks read", 3, 8)
+            while not await job_progress.running(registers, "scrub"):
+                await trio.sleep(0.1)
+            os._exit(0)
+
+trio.run(main)
+"""
 
 
 class Release:
@@ -92,6 +115,7 @@ class Release:
         (packages / "release.pth").write_text(f"{source}\n{sysconfig.get_path('purelib')}\n")
         self.can_resize = (source / "qunfs/resize").is_dir()
         self.can_share = (source / "qunfs/cluster/cards.py").exists()
+        self.keeps_proofs = (source / "qunfs/health/proofs.py").exists()
         self.lingering = f"tests.{next(source.glob('tests/*/lingering.py')).parent.name}.lingering"
         self.python = place / "env/bin/python"
         self.qunfs = (self.python, "-m", "qunfs.cli.main")
@@ -235,6 +259,29 @@ def share(release, directory, point):
         (plans / "next").write_text("draft")
 
 
+def catch_liar(release, directory, point):
+    """Let a mount prove that a server with a changed byte lies, undo the change, and return the server's number."""
+    with release.mounted(directory, point):
+        (point / "marked").symlink_to("MARKER-0")
+        server = (point / "marked").lstat().st_ino % 6
+    database = cluster.load(directory).data_directory(server) / "data.mdb"
+    for change in ((b"MARKER-0", b"MARKER-1"), (b"MARKER-1", b"MARKER-0")):
+        release("down", directory)
+        database.write_bytes(database.read_bytes().replace(*change))
+        release("up", directory)
+        with release.mounted(directory, point):
+            assert os.readlink(point / "marked") == "MARKER-0"
+    assert any(directory.glob("run/proof-*.json"))
+    return server
+
+
+def charge_volume(release, directory):
+    """Run gc, and return the bytes that ``status`` then shows for each client."""
+    release("contents", "gc", directory)
+    status = json.loads(subprocess.check_output([*release.qunfs, "status", directory, "--json"], **release.how))
+    return {one["client"]: one["bytes"] for one in status["contents"]["clients"]}
+
+
 def await_gathering(here, journal):
     def gathers():
         (here / "probe").mkdir()
@@ -356,6 +403,8 @@ def make(release, kind, place, point):
         for variant in REGISTERS[kind]:
             value = seen["registers"][variant] = f"hello, {variant}"
             release.run(WRITE_REGISTERS, directory, variant, value)
+        if release.keeps_proofs and kind == "local":
+            seen["liar"] = catch_liar(release, directory, point)
         abandon(release, directory, point, kind)
         with release.mounted(directory, point):
             seen["tree"] = tree(point)
@@ -364,12 +413,19 @@ def make(release, kind, place, point):
             shutil.copytree(directory / "clients/client-1/contents", place / "contents")
         else:
             release("contents", "scrub", directory)
+            if release.keeps_proofs:
+                seen["clients"] = charge_volume(release, directory)
+                release.run(INTERRUPT_SCRUB, directory)
         release("fsck", directory)
         seen["unsent"] = crash(release, directory, point, kind)
     finally:
         release("down", directory)
+    proofs = {path: path.read_bytes() for path in directory.glob("run/proof-*.json")}
     for name in ("log", "run"):
         shutil.rmtree(directory / name)
+    for path, proof in proofs.items():
+        path.parent.mkdir(exist_ok=True)
+        path.write_bytes(proof)
     (place / "seen.json").write_text(json.dumps(seen, indent=1))
 
 

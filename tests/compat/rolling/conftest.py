@@ -19,5 +19,10 @@ def protocol_13(tmp_path_factory):
 
 
 @pytest.fixture(scope="session")
+def protocol_14(tmp_path_factory):
+    return releases.protocol_14(tmp_path_factory.mktemp("protocol-14"))
+
+
+@pytest.fixture(scope="session")
 def successor(tmp_path_factory):
     return releases.successor(tmp_path_factory.mktemp("successor"))

@@ -16,40 +16,57 @@ from tests.support.programs import PATIENCE_S, QUNFS, eventually
 from tests.support.rfc1813 import FILE_SYNC, GUARDED, words
 
 PAUSE_S = 0.15
+_REST_MAX_S = 8.0
 _TOGETHER_S = 0.4
 _CREATES = 2
 
 
 class Worker(threading.Thread):
-    """A worker repeats a round of calls.  Each step of the generator ``round_of(number)`` is one call."""
+    """A worker repeats a round of calls.  Each step of the generator ``round_of(number)`` is one call.
 
-    def __init__(self, round_of):
+    Unless it is awaited, it then rests ``rest`` times as long as the round took.  With a fixed pause, many workers
+    would take nearly all of a slow machine.
+    """
+
+    def __init__(self, round_of, rest=0):
         super().__init__(daemon=True)
-        self._round_of, self._ending = round_of, threading.Event()
+        self._round_of, self._rest, self._ending = round_of, rest, threading.Event()
         self.rounds, self.longest_s, self._error = 0, 0.0, None
+        self._begun = self._awaited = 0
         self.start()
 
     def run(self):
+        rested = 0.0
         try:
             while not self._ending.wait(PAUSE_S):
-                began = time.monotonic()
+                start = began = time.monotonic()
+                if start < rested and self.rounds >= self._awaited:
+                    continue
+                self._begun += 1
                 for _ in self._round_of(self.rounds):
                     self.longest_s, began = max(self.longest_s, time.monotonic() - began), time.monotonic()
                 self.rounds += 1
+                rested = began + min(self._rest * (began - start), _REST_MAX_S)
         except BaseException as error:
             self._error = error
 
     def goes_on(self):
-        """Wait for a whole further round, and raise what has gone wrong."""
-        before = self.rounds
-        eventually(lambda: self._error or self.rounds > before + 1)
-        if self._error is not None:
-            raise self._error
+        all_go_on([self])
 
     def end(self):
         self._ending.set()
         self.join(PATIENCE_S)
         return self._error
+
+
+def all_go_on(workers):
+    """Wait for a whole further round of all workers at once, and raise what has gone wrong."""
+    for worker in workers:
+        worker._awaited = worker._begun + 1
+    for worker in workers:
+        eventually(lambda worker=worker: worker._error or worker.rounds >= worker._awaited)
+        if worker._error is not None:
+            raise worker._error
 
 
 def bytes_of(number):

@@ -23,6 +23,8 @@ PROTOCOL_12 = Path(__file__).with_name("protocol-12.tar.xz")
 """The source of 136d1957, which is not a release. No release has 12 as its newest protocol."""
 PROTOCOL_13 = Path(__file__).with_name("protocol-13.tar.xz")
 """The source of release 9489ef97."""
+PROTOCOL_14 = Path(__file__).with_name("protocol-14.tar.xz")
+"""The source of release 734cec41."""
 SAME_BYTES = Path(__file__).with_name("same_bytes.txt")
 NUMBERS = "qunfs/protocol/model/protocol_numbers.py"
 _NUMBER = re.compile(r"^PROTOCOL: Final = (\d+)$", re.MULTILINE)
@@ -66,7 +68,7 @@ THIS = Release(ROOT)
 
 
 def previous(folder):
-    return _unpacked(ARCHIVE, folder, "0.0.3+previous")
+    return _unpacked(ARCHIVE, folder, "0.0.4+previous")
 
 
 def protocol_12(folder):
@@ -75,6 +77,10 @@ def protocol_12(folder):
 
 def protocol_13(folder):
     return _unpacked(PROTOCOL_13, folder, "0.0.2+protocol13")
+
+
+def protocol_14(folder):
+    return _unpacked(PROTOCOL_14, folder, "0.0.3+protocol14")
 
 
 def copy(folder, name="99.0+copy"):

@@ -50,8 +50,14 @@ def test_options_that_do_not_go_together_are_wrong_usage(tmp_path, words):
 @pytest.mark.full
 @pytest.mark.parametrize(
     ("release", "line"),
-    [("protocol_12", "protocol = 12\n"), ("protocol_12", ""), ("protocol_13", ""), ("previous", "")],
-    ids=["12", "none", "13", "previous"],
+    [
+        ("protocol_12", "protocol = 12\n"),
+        ("protocol_12", ""),
+        ("protocol_13", ""),
+        ("protocol_14", ""),
+        ("previous", ""),
+    ],
+    ids=["12", "none", "13", "14", "previous"],
 )
 def test_a_cluster_with_an_older_protocol_starts_and_finishes_its_upgrade(request, tmp_path, release, line):
     c, old = tmp_path / "c", request.getfixturevalue(release)

@@ -3,6 +3,7 @@
 import ast
 import os
 import re
+import shlex
 import subprocess
 import sys
 from collections import Counter
@@ -101,15 +102,18 @@ def unchecked(old, new):
     return [line for line in lines if line not in checked]
 
 
+@pytest.mark.quick
 def test_a_release_has_the_previous_protocol_or_the_next(previous):
     assert THIS.protocol - previous.protocol in (0, 1)
     assert set(ALSO) <= set(code_of_formats(THIS))
 
 
+@pytest.mark.quick
 def test_no_format_changes_without_a_new_protocol(previous):
     """A raised number is not enough, since a second change could go by it unnoticed."""
     lines = unchecked(previous, THIS)
-    assert not lines, f"{REMEDY}; if no byte of a released protocol changes, add to {SAME_BYTES}:\n" + "\n".join(lines)
+    command = f"printf '%s\\n' {shlex.join(lines)} >> {shlex.quote(str(SAME_BYTES))}"
+    assert not lines, f"{REMEDY}; if no byte of a released protocol changes, run:\n{command}"
 
 
 def test_a_changed_format_is_noticed_and_a_changed_comment_is_not(tmp_path):

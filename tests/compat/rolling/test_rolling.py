@@ -5,10 +5,11 @@ import json
 import os
 import re
 from contextlib import ExitStack
+from functools import partial
 
 import pytest
 
-from qunfs.protocol.model.protocol_numbers import FIRST, OLDEST, RESIZING
+from qunfs.protocol.model.protocol_numbers import FIRST, HEARTBEATS, OLDEST, RESIZING
 from tests.compat.rolling import load
 from tests.compat.rolling.releases import THIS
 from tests.support.programs import eventually, needs_fuse, qunfs
@@ -17,11 +18,13 @@ pytestmark = [pytest.mark.long, needs_fuse]
 
 MOUNTS = {"new": (True, "rw"), "new-back": (True, "writeback"), "old": (False, "rw"), "old-back": (False, "writeback")}
 """Each mount is of the new release or of the old one, and has an option.  Its client has the same name."""
+paced = partial(load.Worker, rest=5)
 
 
 @pytest.mark.full
-def test_from_the_previous_release_to_this_one(previous, tmp_path):
-    roll(previous, THIS, tmp_path, resizes=True, contends=True)
+def test_from_the_previous_release_to_this_one(previous, successor, tmp_path):
+    """Until this checkout has a new protocol, a copy with the next number stands in, so that there is one to finish."""
+    roll(previous, THIS if THIS.protocol > previous.protocol else successor, tmp_path, resizes=True, contends=True)
 
 
 @pytest.mark.skipif(OLDEST > FIRST, reason="this release does not run beside programs of protocol 12")
@@ -32,6 +35,11 @@ def test_from_protocol_12_to_this_release(protocol_12, tmp_path):
 @pytest.mark.skipif(OLDEST > RESIZING, reason="this release does not run beside programs of protocol 13")
 def test_from_protocol_13_to_this_release(protocol_13, tmp_path):
     roll(protocol_13, THIS, tmp_path, resizes=True)
+
+
+@pytest.mark.skipif(OLDEST > HEARTBEATS, reason="this release does not run beside programs of protocol 14")
+def test_from_protocol_14_to_this_release(protocol_14, tmp_path):
+    roll(protocol_14, THIS, tmp_path, resizes=True, contends=True)
 
 
 def test_from_this_release_to_one_with_the_next_protocol(successor, tmp_path):
@@ -51,8 +59,7 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
         release.said("mount", c, top / name, "--client", name, "-o", MOUNTS[name][1])
 
     def after(step):
-        for worker in workers.values():
-            worker.goes_on()
+        load.all_go_on(workers.values())
         print(f"{step}:", *(f"{name} {worker.longest_s:.1f} s" for name, worker in workers.items()), sep="  ")
         for worker in workers.values():
             worker.longest_s = 0.0
@@ -63,7 +70,7 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
 
     def contend(name, worker):
         if contends:
-            workers[worker] = load.Worker(load.contending_in(top / name / "shared", worker))
+            workers[worker] = paced(load.contending_in(top / name / "shared", worker))
 
     def releases():
         return [one["release"] for one in json.loads(new.said("upgrade", c, "--json"))["servers"]]
@@ -85,10 +92,10 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
         held = undo.enter_context((top / "new/held").open("wb", buffering=0))
         fcntl.flock(held, fcntl.LOCK_EX)
         undo.callback(lambda: [worker.end() for worker in workers.values()])
-        workers |= {name: load.Worker(load.files_in(top / name / f"of-{name}")) for name in MOUNTS}
+        workers |= {name: paced(load.files_in(top / name / f"of-{name}")) for name in MOUNTS}
         workers |= {
-            "nfs": load.Worker(nfs.files_in("of-nfs")),
-            "lock": load.Worker(load.kept_out_of(top / "new-back/held")),
+            "nfs": paced(nfs.files_in("of-nfs")),
+            "lock": paced(load.kept_out_of(top / "new-back/held")),
         }
         (top / "old/shared").mkdir()
         (top / "old/shared/counter").write_bytes(b"0")
