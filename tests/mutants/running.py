@@ -8,6 +8,7 @@ import gc
 import io
 import multiprocessing
 import os
+import signal
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -24,14 +25,20 @@ from tests.mutants.mutant import Mutant
 from tests.mutants.patching import PatchPointMoved
 from tests.simulation.runner import run
 from tests.simulation.world import Plan
+from tests.support.programs import PATIENCE_S
 
 ROOT: Final = Path(__file__).parents[2]
-TESTS_WAIT_S: Final = 60.0
-"""Timeout for a mutant's tests.  A mutant that makes them hang counts as killed."""
+TESTS_CPU_S: Final = 60.0
+"""Processor time for a mutant's tests.  A mutant that makes them loop for longer counts as killed."""
 SEEDS_S: Final = 45.0
-"""Time after which no further simulator run is started."""
-SEEDS_WAIT_S: Final = 120.0
-"""Timeout for all simulator runs of a mutant.  One run takes half a second, so a hang counts as a kill."""
+"""Processor time after which no further simulator run is started."""
+SEEDS_CPU_S: Final = 120.0
+"""Processor time for all simulator runs of a mutant.  One run takes half a second, so exceeding it counts as a kill."""
+WAIT_S: Final = PATIENCE_S - 10
+"""Elapsed time for a mutant's tests.  Exceeding it is an error, since a busy machine may be the cause.
+
+It ends before the tests' own deadlines, whose failures would look like kills.
+"""
 MODES: Final = ("safety", "liveness")
 PLUGINS: Final = ("pytest_trio.plugin", "pytest_timeout", "_hypothesis_pytestplugin")
 """The installed plugins that killers need.  Naming them spares each child a search through all packages."""
@@ -94,9 +101,9 @@ def try_mutant(mutant: Mutant, seeds: int) -> Verdict:
     gc.freeze()  # Otherwise each child's garbage collector would repeatedly scan all imported objects.
     try:
         if mutant.killers:
-            found = _in_child(_run_tests, (mutant,), TESTS_WAIT_S, "its tests")
+            found = _in_child(_run_tests, (mutant,), TESTS_CPU_S, "its tests", WAIT_S)
         if found is None and seeds:
-            found = _in_child(_run_seeds, (mutant, seeds), SEEDS_WAIT_S, "the simulator")
+            found = _in_child(_run_seeds, (mutant, seeds), SEEDS_CPU_S, "the simulator")
     except MutantFailed as error:
         return Verdict(mutant, None, str(error), time.monotonic() - began, tried=False)
     killer, how = found or (None, "")
@@ -107,33 +114,39 @@ def misfit(mutant: Mutant) -> str:
     """Return why the mutant cannot be applied to the current code, or "" if it can."""
     gc.freeze()
     try:
-        found = _in_child(mutant.apply, (), TESTS_WAIT_S, "applying it")
+        found = _in_child(mutant.apply, (), TESTS_CPU_S, "applying it")
     except MutantFailed as error:
         return str(error)
     return "" if found is None else ": ".join(found)
 
 
-def _in_child(work: Callable[..., Found | None], arguments: tuple[Any, ...], wait_s: float, what: str) -> Found | None:
+def _in_child(
+    work: Callable[..., Found | None], arguments: tuple[Any, ...], cpu_s: float, what: str, wait_s: float = 1500.0
+) -> Found | None:
     ours, theirs = _FORK.Pipe(duplex=False)
-    child = _FORK.Process(target=_report, args=(theirs, work, arguments))
+    child = _FORK.Process(target=_report, args=(theirs, work, arguments, cpu_s))
     child.start()
     theirs.close()
     try:
         if not ours.poll(wait_s):
-            return what, f"not done after {wait_s:.0f} s"
+            raise MutantFailed(f"{what}: not done after {wait_s:.0f} s; the machine is too busy, or a test hangs")
         found: Found | MutantFailed | None = ours.recv()
         if isinstance(found, MutantFailed):
             raise found
         return found
     except EOFError:
-        return what, "the process died"
+        child.join()
+        if child.exitcode != -signal.SIGPROF:
+            raise MutantFailed(f"{what}: the process died with code {child.exitcode}") from None
+        return what, f"not done after {cpu_s:.0f} s of processor time"
     finally:
         child.kill()
         child.join()
         ours.close()
 
 
-def _report(pipe: Connection, work: Callable[..., Found | None], arguments: tuple[Any, ...]) -> None:
+def _report(pipe: Connection, work: Callable[..., Found | None], arguments: tuple[Any, ...], cpu_s: float) -> None:
+    signal.setitimer(signal.ITIMER_PROF, cpu_s)  # By default, its signal ends the process.
     said = io.StringIO()
     try:
         with contextlib.redirect_stdout(said), contextlib.redirect_stderr(said):
@@ -196,10 +209,9 @@ def _absolute(killers: Sequence[str]) -> list[str]:
 
 def _run_seeds(mutant: Mutant, seeds: int) -> Found | None:
     mutant.apply()
-    began = time.monotonic()
     for seed in range(seeds):
         for mode in MODES:
-            if time.monotonic() - began > SEEDS_S:
+            if time.process_time() > SEEDS_S:
                 return None
             outcome = run(Plan(seed, mode=mode))
             if outcome.violation is not None:

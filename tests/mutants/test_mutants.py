@@ -1,7 +1,9 @@
 """The tests that are meant to kill mutants do, where that takes a moment; ``python -m tests.mutants`` tries all."""
 
 import json
+import os
 import re
+import signal
 import subprocess
 import sys
 from dataclasses import replace
@@ -10,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.protocol.store.versions import VersionStore
+from tests.mutants import running
 from tests.mutants.__main__ import main
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.mutant import Mutant
@@ -40,7 +43,6 @@ def test_killed(verdicts: dict[str, dict[str, object]], name: str) -> None:
     assert verdict["verdict"] == "killed", f"{verdict['breaks']} {verdict['how']}"
 
 
-@pytest.mark.full
 def test_every_mutant_finds_its_functions() -> None:
     """``test_killed`` shows this for the quick ones."""
     renamed = Mutant("renamed", "none", "nowhere", lambda: replace_function(VersionStore.rolled, print), ())
@@ -48,7 +50,6 @@ def test_every_mutant_finds_its_functions() -> None:
     assert {name: why for name, mutant in MUTANTS.items() if not mutant.quick and (why := misfit(mutant))} == {}
 
 
-@pytest.mark.full
 def test_every_killer_names_a_test(monkeypatch: pytest.MonkeyPatch) -> None:
     """Most runs try only the quick mutants, and would not notice that another's test has been renamed."""
     for name in ("PYTEST_ADDOPTS", "QUNFS_TEST_COMPILED"):  # Either may deselect tests.
@@ -77,6 +78,27 @@ def test_a_mutant_that_nothing_notices_survives() -> None:
         del MUTANTS[harmless.name]
     assert [v.word for v in (survived, untried, superfluous)] == ["SURVIVED", "NOT TRIED", "superfluous"]
     assert [v.sound for v in (survived, untried, superfluous)] == [False, False, True]
+
+
+def _spin() -> None:
+    while True:
+        pass
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("stall", "limit", "word"),
+    [
+        (_spin, "TESTS_CPU_S", "killed"),
+        (signal.pause, "WAIT_S", "NOT TRIED"),
+        (lambda: os.kill(os.getpid(), signal.SIGKILL), "TESTS_CPU_S", "NOT TRIED"),
+    ],
+    ids=["loops", "waits", "dies"],
+)
+def test_only_processor_time_kills_a_mutant_whose_tests_do_not_end(monkeypatch, stall, limit, word) -> None:
+    monkeypatch.setattr(running, limit, 0.3)
+    monkeypatch.setattr(running, "_run_tests", lambda _: stall())
+    assert try_mutant(Mutant("stalling", "none", "nowhere", lambda: None, ("a test",)), 0).word == word
 
 
 @pytest.mark.full
