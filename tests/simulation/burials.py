@@ -63,6 +63,9 @@ class LedgerBurials(Burying, DisksWorld):
         super()._have_all_learn()
         if not any(liar.keeps_truce for liar in self._liars):
             self._have_all_bury(all_named=True)
+            for rogue in self.rogues:
+                rogue.exhume_all()
+            self._wait(1.0)
 
 
 class _TreeAndBurialOracles(BurialOracles, TreeOracles):

@@ -79,6 +79,7 @@ class GraveRobber(Rogue):
         super().__init__(world, index)
         self._kept: list[Request] = []
         """Requests that were good once, and that nobody has seen."""
+        self._used: list[Request] = []
 
     def _choose_deed(self) -> Callable[[], None]:
         if self._more.random() < 0.4:
@@ -89,6 +90,20 @@ class GraveRobber(Rogue):
         """Try to bring a dead object back."""
         self._deed, deed = self._more.choice((("exhume", self._exhume), ("remake", self._remake)))
         deed()
+
+    def exhume_all(self) -> None:
+        """Send every server its last requests for buried objects.  Few runs bury anything while the faults last."""
+        self._deed = "exhume"
+        for request in self._of_the_buried(self._used + self._kept)[-4:]:
+            self._send_request(request, self._everybody(), {})
+
+    def _of_the_buried(self, requests: list[Request]) -> list[Request]:
+        return [one for one in requests if any(view.obj in self.world.oracles.graves for view in one.views)]
+
+    def _send_request(self, request, targets, spoofs) -> None:
+        if not spoofs:
+            self._used.append(request)
+        super()._send_request(request, targets, spoofs)
 
     def _operation(self, objects: tuple[int, ...], like: Operation | None = None) -> Operation:
         operation = super()._operation(objects, like)
@@ -135,8 +150,7 @@ class GraveRobber(Rogue):
 
     def _exhume(self) -> None:
         """What it has kept of an object that is buried by now."""
-        old = [kept for kept in self._kept if any(view.obj in self.world.oracles.graves for view in kept.views)]
-        if old:
+        if old := self._of_the_buried(self._kept):
             self._send_request(self._more.choice(old), self._everybody(), {})
 
     def _remake(self) -> None:

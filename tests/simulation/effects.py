@@ -76,7 +76,7 @@ SIGNS: Final[dict[str, Sign]] = {
     "hidden closings": _said_of_the_dead,
     "forged closed records": _said_of_the_dead,
     "closings in other lives": _said_of_the_dead,
-    "rogue exhume": _counted("buried_refused", "method", "barrier", "copy"),
+    "rogue exhume": _counted("buried_refused"),
     "rogue remake": _counted("buried_refused", "method"),
     "rogue leave out": _counted("answered", "method"),
     "rogue kill": _ACCEPTED,

@@ -16,6 +16,10 @@ def test_a_few_seeds_bury_and_break_no_rule() -> None:
     assert [path for path in ("rests", "closings", "burials", "inquests") if not total[path]] == []
 
 
+def test_old_requests_reach_the_tombstones() -> None:
+    assert "rogue exhume" not in clean([burials_plan(seed) for seed in (1003, 1007, 1009)]).vain("burials")
+
+
 def test_a_repair_ends_although_each_of_its_barriers_succeeds() -> None:
     """One of its objects is buried, and the client has old histories of that from a server that is down."""
     clean([burials_plan(10007)])
