@@ -17,6 +17,7 @@ import pytest
 import trio
 from hypothesis import HealthCheck, settings
 
+from tests.support import durations
 from tests.support.grouping import group_of
 from tests.support.tiers import (
     COLLECTED,
@@ -24,6 +25,7 @@ from tests.support.tiers import (
     FULL,
     LONG,
     MARKS,
+    MEDIUM,
     QUICK,
     TIMEOUTS_S,
     Tier,
@@ -62,37 +64,9 @@ TERMINAL_VARIABLES: Final = (
 """Environment variables that change how rich and typer format their output."""
 
 
-LONGEST: Final = (
-    "tests/simulation/test_simulation.py",
-    "tests/test_native.py",
-    "tests/fsck/test_cluster.py",
-    "tests/system/mounting/test_linux_",
-    "tests/mutants/",
-    "tests/compat/rolling/",
-    "tests/system/faults/test_liars_found_out.py",
-    "posix mount",
-    "posix replicated",
-    "tests/fuse_client/test_many_mounts.py",
-    "tests/system/faults/test_running.py",
-    "tests/system/operations/",
-    "tests/admin/test_membership_changes.py",
-    "tests/deploy/",
-    "tests/system/packaging/test_installed.py",
-    "tests/system/contents/test_acceptance.py",
-    "tests/system/watching/",
-    "tests/upkeep/",
-    "tests/system/apps/",
-    "tests/cli/bench/",
-    "tests/bench/",
-    "tests/nfs/test_service.py",
-    "tests/protocol/test_straight_paths.py",
-    "tests/fuse_client/",
-)
-"""Prefixes of the slowest test groups, in starting order.  The other groups are short and fill gaps at the end."""
-
-
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--quick", dest="tier", action="store_const", const=int(QUICK), help="run the first tier")
+    parser.addoption("--medium", dest="tier", action="store_const", const=int(MEDIUM), help="leave out the slowest")
     parser.addoption("--full", dest="tier", action="store_const", const=int(FULL), help="run what CI runs")
     parser.addoption("--long", dest="tier", action="store_const", const=int(LONG), help="run every test")
     parser.addoption("--rewrite-golden", action="store_true", help="write the golden transcripts anew")
@@ -104,6 +78,8 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "waiting_clock(on=True): trio's clock runs only while all tasks wait")
     for name in MARKS:
         config.addinivalue_line("markers", f"{name}(cases=None): first runs in the {name} tier")
+    if config.option.tier in (FULL, LONG):
+        config.pluginmanager.register(durations.Stopwatch())
     if worker := os.environ.get("PYTEST_XDIST_WORKER"):
         os.environ["QUNFS_PORTS"] = ports_of(int(worker[2:]), int(os.environ["PYTEST_XDIST_WORKER_COUNT"]))
     settings.register_profile("qunfs", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True)
@@ -116,6 +92,13 @@ def pytest_sessionstart() -> None:
     for name in (*TERMINAL_VARIABLES, "LANGUAGE", *(name for name in os.environ if name.startswith("LC_"))):
         os.environ.pop(name, None)
     os.environ.update(LANG="C.UTF-8", TERM="xterm")
+
+
+@pytest.hookimpl(optionalhook=True, wrapper=True)
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> Generator[None, int, int]:
+    """Beyond the quick tier, add workers to use the time that tests spend waiting for timers."""
+    processors = yield
+    return processors * 3 // 2 if config.option.tier else processors
 
 
 def ports_of(worker: int, workers: int) -> str:
@@ -142,12 +125,6 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
             return group_of(nodeid)
 
     return Grouped(config, log) if config.getvalue("dist") == "loadgroup" else None
-
-
-def _turn(item: pytest.Item) -> int:
-    """Return the sort key of a test: the position of its group in ``LONGEST``, or last if it is not listed."""
-    group = group_of(item.nodeid)
-    return next((turn for turn, start in enumerate(LONGEST) if group.startswith(start)), len(LONGEST))
 
 
 def chosen_tier(config: pytest.Config) -> Tier:
@@ -183,7 +160,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         seconds = TIMEOUTS_S[tier_of(item)] if config.option.timeout is None else config.option.timeout
         item.add_marker(pytest.mark.timeout(seconds, method="thread" if item.get_closest_marker("sigalrm") else None))
     if "PYTEST_XDIST_WORKER" in os.environ:
-        items.sort(key=_turn)
+        items.sort(key=lambda item: -durations.recorded().get(group_of(item.nodeid), 0))
 
 
 @pytest.hookimpl(wrapper=True)
@@ -262,5 +239,5 @@ def shared_cluster() -> Any:
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     if (tier := chosen_tier(config)) < LONG:
-        further = " and ".join(f"--{other.name.lower()}" for other in Tier if other > tier)
+        further = " or ".join(f"--{other.name.lower()}" for other in Tier if other > tier)
         terminalreporter.write_line(f"This was the {tier.name.lower()} tier; there are more tests with {further}.")

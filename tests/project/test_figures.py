@@ -35,6 +35,7 @@ def checkout(top, *blocks):
     return top
 
 
+@pytest.mark.quick
 def test_the_pages_agree_with_the_results():
     ended = script("build-figures", "--check")
     assert ended.returncode == 0, ended.stderr

@@ -27,6 +27,7 @@ def generated(tmp_path_factory):
     return {page.name: page.read_text() for page in directory.iterdir()}
 
 
+@pytest.mark.quick
 def test_the_generated_pages_are_current(generated):
     assert set(generated) == {"commands.md", "bench-commands.md", "metrics.md"}
     stale = [name for name, text in generated.items() if (REFERENCE / name).read_text() != text]
@@ -73,6 +74,7 @@ def is_said(message):
     return any(all(part in strings(source) for part in message.split("…")) for source in likely)
 
 
+@pytest.mark.quick
 def test_the_program_has_each_message_of_the_troubleshooting_page():
     first_cells = re.findall(r"^\| (.*?) \|", (REFERENCE / "troubleshooting.md").read_text(), re.MULTILINE)
     messages = re.findall(r"`(.+?)`", " ".join(first_cells))

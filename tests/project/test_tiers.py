@@ -7,7 +7,19 @@ from types import SimpleNamespace
 import pytest
 
 from qunfs.native import ROOT
-from tests.support.tiers import COLLECTED, FULL, LONG, MARKS, QUICK, TIMEOUTS_S, case_of, has_no_quick_test, tier_of
+from tests.support import durations
+from tests.support.tiers import (
+    COLLECTED,
+    FULL,
+    LONG,
+    MARKS,
+    MEDIUM,
+    QUICK,
+    TIMEOUTS_S,
+    case_of,
+    has_no_quick_test,
+    tier_of,
+)
 
 
 @pytest.fixture
@@ -20,14 +32,24 @@ def collected(pytestconfig):
 
 def test_the_closest_mark_that_fits_counts():
     def tier(name, *closest_first):
-        return tier_of(SimpleNamespace(name=name, iter_markers=lambda: closest_first))
+        return tier_of(SimpleNamespace(name=name, nodeid=name, iter_markers=lambda: closest_first))
 
     full, long, one_case = pytest.mark.full, pytest.mark.long, pytest.mark.quick(cases=["e/f"])
     assert tier("test_d", long) == LONG
-    assert tier("test_d[e/f]", full, long) == FULL
+    assert tier("test_d[e/f]", full, long) == MEDIUM
     assert tier("test_d[e]", one_case, long, full) == LONG
     assert tier("test_d[e/f]", long, one_case, full) == QUICK
     assert tier("test_d", pytest.mark.pure) == QUICK
+
+
+def test_the_medium_tier_leaves_out_slow_cases_and_mutants(monkeypatch):
+    def tier(name, *marks):
+        return tier_of(SimpleNamespace(name=name, nodeid=name, iter_markers=lambda: marks))
+
+    monkeypatch.setattr(durations, "recorded", lambda: {"slow": 60.0, "fast": 0.1})
+    names = ("slow", "tests/mutants/test_mutants.py::test_killed[one]", "fast", "new")
+    assert [tier(name, pytest.mark.full) for name in names] == [FULL, FULL, MEDIUM, MEDIUM]
+    assert (tier("slow"), tier("fast", pytest.mark.long)) == (QUICK, LONG)
 
 
 @pytest.mark.full

@@ -1,7 +1,8 @@
-"""The quick, full and long tiers.  Each includes the ones before it.
+"""The quick, medium, full and long tiers.  Each includes the ones before it.
 
 A test is quick unless it or its module has the mark ``full`` or ``long``.  The closest mark counts, and one such as
-``full(cases=["b=1"])`` applies only to the parametrized cases with those ids.
+``full(cases=["b=1"])`` applies only to the parametrized cases with those ids.  The medium tier has no mark: it takes
+the ``full`` tests that are not recorded as slow, except the mutants.
 """
 
 import re
@@ -10,19 +11,26 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import durations
+
 
 class Tier(IntEnum):
     QUICK = 0
     """Five minutes on two cores, including setup.  Its tests must pass under any timing."""
-    FULL = 1
-    """The tier that CI runs.  At most 45 minutes, including setup."""
-    LONG = 2
+    MEDIUM = 1
+    """Twelve minutes."""
+    FULL = 2
+    """The tier that CI runs.  At most 40 minutes, including setup."""
+    LONG = 3
     """All tests."""
 
 
-QUICK, FULL, LONG = Tier
-MARKS = {tier.name.lower(): tier for tier in Tier}
-TIMEOUTS_S = {QUICK: 300, FULL: 1800, LONG: 5400}
+QUICK, MEDIUM, FULL, LONG = Tier
+MARKS = {tier.name.lower(): tier for tier in (QUICK, FULL, LONG)}
+SLOW_S = 1.5
+"""The recorded duration from which the medium tier leaves a case out."""
+_MUTANTS = "tests/mutants/test_mutants.py::test_killed["
+TIMEOUTS_S = {QUICK: 300, MEDIUM: 1800, FULL: 1800, LONG: 5400}
 """Time after which one test counts as hung, including its fixtures."""
 COLLECTED = pytest.StashKey[list[pytest.Item]]()
 """Stash key for all collected tests, before any are deselected by tier."""
@@ -40,7 +48,9 @@ def tier_of(item: pytest.Item) -> Tier:
     marks = [mark for mark in item.iter_markers() if mark.name in MARKS]
     for_case = [mark for mark in marks if case_of(item) in mark.kwargs.get("cases", ())]
     applying = for_case or [mark for mark in marks if not mark.kwargs]
-    return MARKS[applying[0].name] if applying else QUICK
+    tier = MARKS[applying[0].name] if applying else QUICK
+    is_slow = durations.recorded().get(item.nodeid, 0) >= SLOW_S or item.nodeid.startswith(_MUTANTS)
+    return MEDIUM if tier == FULL and not is_slow else tier
 
 
 def has_no_quick_test(path: Path) -> bool:
