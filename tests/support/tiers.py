@@ -27,7 +27,7 @@ class Tier(IntEnum):
 
 QUICK, MEDIUM, FULL, LONG = Tier
 MARKS = {tier.name.lower(): tier for tier in (QUICK, FULL, LONG)}
-SLOW_S = 1.5
+SLOW_S = 2.0
 """The recorded duration from which the medium tier leaves a case out."""
 _MUTANTS = "tests/mutants/test_mutants.py::test_killed["
 TIMEOUTS_S = {QUICK: 300, MEDIUM: 1800, FULL: 1800, LONG: 5400}

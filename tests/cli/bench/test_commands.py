@@ -222,7 +222,6 @@ def test_sync_and_repair_are_seen(place: Path) -> None:
     assert (first["repairs_per_op"], again["repairs_per_op"]) == (1, 0)
 
 
-@pytest.mark.full
 @needs_fuse
 def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from qunfs.bench import paper_suite

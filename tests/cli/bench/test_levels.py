@@ -17,7 +17,7 @@ from tests.cli.bench.commands import bench, result
 from tests.cli.bench.commands import place as place
 from tests.support.bench_results import record
 from tests.support.clusters import temporary_replicas
-from tests.support.programs import needs_fuse
+from tests.support.programs import needs, needs_fuse
 
 pytestmark = pytest.mark.long
 
@@ -75,6 +75,18 @@ def compare(monkeypatch, plan, *words):
     with pytest.raises(SystemExit) as ended:
         program.main()
     assert not ended.value.code
+
+
+@pytest.mark.full
+@needs_fuse
+@needs("postmark")
+def test_two_levels_are_compared_with_and_without_faults(place, tmp_path, monkeypatch):
+    plan, out = fault_run_scheduler.Plan(Timing(0.5, 0.1, 1, 1), (10, 60), clients=(1,)), tmp_path / "out"
+    compare(monkeypatch, plan, "--faults", "0,1", "--contents", "local", "--out", out, "--in", place)
+    turns = json.loads((out / "levels.json").read_text())["turns"]
+    for measured in (turns, turns["faults"]["lying"], turns["faults"]["dead"]):
+        assert [one["b"] for one in measured["series"] if one["measure"] == "PostMark" and one["share"] > 0] == [0, 1]
+    assert {"levels.png", "levels.md", "report.html"} <= {path.name for path in out.iterdir()}
 
 
 @needs_fuse

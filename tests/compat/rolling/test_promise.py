@@ -43,7 +43,7 @@ RECORDED = (
     *(f"protocol/replica/test_{one}.py" for one in ("abandoned_record_limit", "duplicate_requests")),
     "compat/rolling/test_promise.py::test_arguments_of_all_kinds_reach_every_method",
 )
-"""The full tier of these runs while calls are recorded."""
+"""The medium tier of these runs while calls are recorded."""
 NOT_RECORDED = ("fsck/test_cluster.py", "locks/test_mounts.py", "locks/test_ranges.py")
 """Files among those that are slow, or make their calls in other processes."""
 RECORDED_RESIZES = ("resize/test_objects.py",)
@@ -135,7 +135,7 @@ def test_arguments_of_all_kinds_reach_every_method():
 def record(protocol, calls):
     """Record today's tests in a released protocol.  Those that need a later one fail, which does not matter."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST", "QUNFS_TEST"))}
-    words = ["-p", "tests.compat.rolling.recording", "-p", "no:cacheprovider", "--full", "-q", "--tb=no"]
+    words = ["-p", "tests.compat.rolling.recording", "-p", "no:cacheprovider", "--medium", "-q", "--tb=no"]
     words += [f"--ignore=tests/{one}" for one in NOT_RECORDED]
     tests = RECORDED + (RECORDED_RESIZES if protocol >= RESIZING else ())
     ended = subprocess.run(

@@ -60,7 +60,7 @@ def test_tools_and_compilation_come_only_after_the_demo(checkout: Path) -> None:
     assert "pip" not in set_up(checkout, "--for-demo")[1]
     _, calls = set_up(checkout)
     assert calls.index("uninstall --yes pyfuse3") < calls.index("dev]")
-    assert "build-native\n" in calls
+    assert "build-native --cache\n" in calls
     assert "pip" not in set_up(checkout, "--for-demo")[1] + set_up(checkout)[1]
 
 
@@ -70,7 +70,7 @@ def test_the_quick_tier_compiles_nothing_and_builds_pyfuse3_once(checkout: Path,
     calls += set_up(checkout, "--for-quick-tests")[1]
     assert (calls.count("--wheel-dir"), calls.count("--no-compile"), calls.count("build-native")) == (1, 1, 0)
     assert "pip" not in set_up(checkout, "--for-demo")[1] + set_up(checkout, "--for-quick-tests")[1]
-    assert "build-native\n" in set_up(checkout, "--for-tests")[1]
+    assert "build-native --cache\n" in set_up(checkout, "--for-tests")[1]
 
 
 def test_pure_skips_the_compilation(checkout: Path) -> None:
