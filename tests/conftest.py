@@ -78,7 +78,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "waiting_clock(on=True): trio's clock runs only while all tasks wait")
     for name in MARKS:
         config.addinivalue_line("markers", f"{name}(cases=None): first runs in the {name} tier")
-    if config.option.tier in (FULL, LONG):
+    if config.option.tier in (FULL, LONG) and not _names_tests(config):
         config.pluginmanager.register(durations.Stopwatch())
     if worker := os.environ.get("PYTEST_XDIST_WORKER"):
         os.environ["QUNFS_PORTS"] = ports_of(int(worker[2:]), int(os.environ["PYTEST_XDIST_WORKER_COUNT"]))
@@ -131,8 +131,11 @@ def chosen_tier(config: pytest.Config) -> Tier:
     """Return the tier to run: the one given, else all tiers if tests are selected by path, -k or -m, else quick."""
     if config.option.tier is not None:
         return Tier(config.option.tier)
-    named = config.args_source == pytest.Config.ArgsSource.ARGS or config.option.keyword or config.option.markexpr
-    return LONG if named else QUICK
+    return LONG if _names_tests(config) else QUICK
+
+
+def _names_tests(config: pytest.Config) -> bool:
+    return bool(config.args_source == pytest.Config.ArgsSource.ARGS or config.option.keyword or config.option.markexpr)
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:

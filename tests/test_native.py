@@ -2,6 +2,7 @@
 
 import ast
 import os
+import runpy
 import shutil
 import subprocess
 import sys
@@ -100,6 +101,26 @@ def test_changed_sources_are_not_taken_for_compiled_ones(tmp_path: Path, monkeyp
         with (tmp_path / changed).open("a") as source:
             source.write("\n")
         assert native.digest() != before
+
+
+def test_checkouts_share_the_last_four_builds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def build(target: Path) -> None:
+        built.append(target.name)
+        target.mkdir(parents=True)
+        (target / "code").write_text(target.name)
+
+    monkeypatch.setenv(native.PURE, "1")  # The script changes this and the path.
+    monkeypatch.setattr(sys, "path", sys.path[:])
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    built, with_cache = [], runpy.run_path(native.ROOT / "scripts/build-native")["_build_with_cache"]
+    with_cache.__globals__["build"] = build
+    for checkout, digest in enumerate("abacde"):
+        with_cache(target := tmp_path / str(checkout) / digest)
+        assert (target / "code").read_text() == digest
+    assert len(list(tmp_path.glob("qunfs/native/*"))) == 4
+    monkeypatch.setenv("XDG_CACHE_HOME", os.devnull)
+    with_cache(tmp_path / "e")
+    assert "".join(built) == "abcdee"
 
 
 @pytest.mark.full

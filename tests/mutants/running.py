@@ -35,10 +35,9 @@ SEEDS_S: Final = 45.0
 SEEDS_CPU_S: Final = 120.0
 """Processor time for all simulator runs of a mutant.  One run takes half a second, so exceeding it counts as a kill."""
 WAIT_S: Final = PATIENCE_S - 10
-"""Elapsed time for a mutant's tests.  Exceeding it is an error, since a busy machine may be the cause.
-
-It ends before the tests' own deadlines, whose failures would look like kills.
-"""
+"""Elapsed time for a mutant's tests.  Exceeding it is an error, since a busy machine may be the cause."""
+NO_KILLS: Final = (PatchPointMoved.__name__, "TimeoutExpired", "TimeoutError", "gave up waiting")
+"""Signs of test failures that are errors too.  Some tests have deadlines shorter than ``WAIT_S``."""
 MODES: Final = ("safety", "liveness")
 PLUGINS: Final = ("pytest_trio.plugin", "pytest_timeout", "_hypothesis_pytestplugin")
 """The installed plugins that killers need.  Naming them spares each child a search through all packages."""
@@ -194,7 +193,7 @@ def _run_tests(mutant: Mutant) -> Found | None:
     for plugin in (*PLUGINS, *(f"no:{needless}" for needless in NEEDLESS)):
         arguments += ["-p", plugin]
     code = pytest.main([*arguments, f"--rootdir={ROOT}", *_absolute(mutant.killers)], plugins=[seen])
-    if seen.found is not None and PatchPointMoved.__name__ in seen.found[1]:
+    if seen.found is not None and any(sign in seen.found[1] for sign in NO_KILLS):
         raise MutantFailed(seen.found[1])
     if seen.found is None and seen.not_set_up is not None:
         raise MutantFailed(": ".join(("set-up failed", *seen.not_set_up)))

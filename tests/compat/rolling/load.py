@@ -17,7 +17,7 @@ from tests.support.rfc1813 import FILE_SYNC, GUARDED, words
 
 PAUSE_S = 0.15
 _REST_MAX_S = 8.0
-_TOGETHER_S = 0.4
+_TOGETHER_S = 4.0
 _CREATES = 2
 
 

@@ -126,8 +126,9 @@ def test_a_changed_format_is_noticed_and_a_changed_comment_is_not(tmp_path):
     assert [line.split()[0] for line in unchecked(THIS, changed)] == ["blocks/messages", "server/new", "vfs/journal"]
 
 
+@pytest.mark.quick
 def test_arguments_of_all_kinds_reach_every_method():
-    """The recording gets its odd calls from here."""
+    """The recording gets its odd calls from here, so no recorded duration may exclude it."""
     reached = {line.split()[0] for line in outcomes(1, 6000 if "QUNFS_RECORD" in os.environ else 2000)}
     assert reached == set(ARGUMENTS)
 

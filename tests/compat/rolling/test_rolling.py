@@ -70,7 +70,7 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
 
     def contend(name, worker):
         if contends:
-            workers[worker] = paced(load.contending_in(top / name / "shared", worker))
+            workers[worker] = load.Worker(load.contending_in(top / name / "shared", worker))
 
     def releases():
         return [one["release"] for one in json.loads(new.said("upgrade", c, "--json"))["servers"]]
@@ -94,7 +94,7 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
         undo.callback(lambda: [worker.end() for worker in workers.values()])
         workers |= {name: paced(load.files_in(top / name / f"of-{name}")) for name in MOUNTS}
         workers |= {
-            "nfs": paced(nfs.files_in("of-nfs")),
+            "nfs": load.Worker(nfs.files_in("of-nfs")),  # It never rests, so that each step meets a call.
             "lock": paced(load.kept_out_of(top / "new-back/held")),
         }
         (top / "old/shared").mkdir()
