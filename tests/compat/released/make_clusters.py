@@ -396,6 +396,8 @@ def make(release, kind, place, point):
             fill(point, kind)
         if release.can_share:
             share(release, directory, point)
+        if release.keeps_proofs and kind == "local":
+            seen["liar"] = catch_liar(release, directory, point)
         with nfs_server(release.qunfs, directory, "client-1", **release.how) as call:
             seen["handles"] = held_handles(call)
         if resizes:
@@ -403,8 +405,6 @@ def make(release, kind, place, point):
         for variant in REGISTERS[kind]:
             value = seen["registers"][variant] = f"hello, {variant}"
             release.run(WRITE_REGISTERS, directory, variant, value)
-        if release.keeps_proofs and kind == "local":
-            seen["liar"] = catch_liar(release, directory, point)
         abandon(release, directory, point, kind)
         with release.mounted(directory, point):
             seen["tree"] = tree(point)
