@@ -155,6 +155,7 @@ async def serve(
                         top=top,
                         seat=seat,
                         async_dio=options.async_dio,
+                        synchronous="sync" in options.flags,
                     )
 
                 async with running_locker(make) as operations:

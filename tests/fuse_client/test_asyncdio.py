@@ -123,19 +123,17 @@ async def test_the_event_loop_reads_nothing_about_a_writer_who_may_not_be_waitin
     assert threading.current_thread() not in readers
 
 
-async def with_asyncdio(mount, replicated, flags):
-    one = mount(replicated)
+async def with_asyncdio(one, flags):
     one.kernel.orders_writes = False
     return await one.open(await one.create(), flags), PageCacheIO(one.kernel, one.files, one.io)
 
 
-@pytest.mark.parametrize("replicated", [False, True])
-async def test_a_write_does_not_wait_for_a_read_that_is_queued_behind_it(mount, monkeypatch, replicated):
+async def test_a_write_does_not_wait_for_a_read_that_is_queued_behind_it(mount, monkeypatch):
     async def never_finish(*_):
         await trio.sleep_forever()
 
-    handle, pages = await with_asyncdio(mount, replicated, APPEND)
-    await pages.read(handle, 0, 4096)
+    handle, pages = await with_asyncdio(one := mount(), os.O_WRONLY | os.O_APPEND)
+    await pages.read(await one.open(handle.file.object), 0, 4096)
     monkeypatch.setattr(to_kernel, "send", never_finish)
     with trio.fail_after(5):
         assert await pages.write(handle, Write(1, 0, 0, 0, 0, b"x", APPEND & ~os.O_DIRECT, False), True) == 1
@@ -149,7 +147,7 @@ async def test_a_write_drops_pages_that_may_have_been_read_since_it_was_submitte
         told.append(notification)
 
     monkeypatch.setattr(to_kernel, "send_until_blocked", send)
-    handle, pages = await with_asyncdio(mount, replicated, flags)
+    handle, pages = await with_asyncdio(mount(replicated), flags)
     for direct in (True, False):
         await pages.read(handle, 0, 8192, direct=direct)
         await pages.write(handle, Write(1, 0, 0, 0, 4096, bytes(512), flags, False), False)

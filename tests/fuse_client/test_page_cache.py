@@ -66,6 +66,21 @@ async def test_pages_go_before_the_size_grows_and_no_answer_raises_it_sooner(mou
         assert told == expected
 
 
+async def test_a_size_that_is_on_its_way_to_the_kernel_outlasts_a_truncation(mount, monkeypatch):
+    """Otherwise the next append would seem to have RWF_NOAPPEND, and leave a hole."""
+
+    async def truncate(*_notifications):
+        one.kernel.resized(entry_attributes(attributes._replace(size=0), 1.0))
+
+    one = mount()
+    obj, reader, pages = await reader_of(one)
+    await mount().put(obj, b"new!", flags=APPEND)
+    one.files.learn(attributes := (await one.service.getattr(ALICE, obj)).obj_attributes, 0.0)
+    monkeypatch.setattr(to_kernel, "send", truncate)
+    await pages.raise_size(reader.file)
+    assert one.kernel.may_grow(obj, 0) == len(b"oldnew!")
+
+
 async def test_an_append_that_bypasses_the_pages_drops_them_only_beside_a_reader(mount, told):
     one = mount()
     obj, reader, pages = await reader_of(one)
@@ -80,15 +95,21 @@ async def test_an_append_that_bypasses_the_pages_drops_them_only_beside_a_reader
     assert not told
 
 
-@pytest.mark.parametrize("direct", [False, True])
-async def test_a_lone_appender_drops_pages_only_if_its_mapping_has_read_some(mount, told, direct):
+async def test_mapped_pages_that_come_back_during_a_direct_overwrite_do_not_undo_it(mount, monkeypatch):
+    async def write_back(*_notifications):
+        for offset in (0, 4, 8):
+            await pages.write(mapper, Write(2, 0, 0, 0, offset, b"....", 0, True), False)
+
     one = mount()
-    log = await one.open(await one.create(), os.O_RDWR | os.O_APPEND)
+    await one.put(obj := await one.create(), bytes(12))
+    log, mapper = await one.open(obj, APPEND), await one.open(obj)
     pages = PageCacheIO(one.kernel, one.files, one.io)
-    await pages.write(log, append_of(0, b"x"), True)
-    assert await pages.read(log, 0, 4096, direct=direct) == b"x"
-    await pages.write(log, append_of(1, b"y"), True)
-    assert told == [drop_pages(log.file.object)] * (not direct)
+    await pages.read(mapper, 0, 4096)
+    monkeypatch.setattr(to_kernel, "send", write_back)
+    await pages.write(log, Write(1, 0, 0, 0, 3, b"abc", os.O_WRONLY, False), True)
+    assert await one.get(obj) == b"...abc......"
+    await write_back()
+    assert await one.get(obj) == b"." * 12
 
 
 async def test_a_short_read_that_the_kernel_would_fill_with_zeros_fails_once(mount):

@@ -69,6 +69,10 @@ class KernelPermissions:
         self._supersede(obj)
         self.of[obj] = new
 
+    def may_have(self, obj: int) -> bool:
+        """Return whether the kernel may have an inode for the object."""
+        return obj in self.of or obj in self.former_owners
+
     def given_back(self, obj: int) -> bool:
         """Record a FORGET, and return whether the kernel has dropped the inode.
 

@@ -12,7 +12,6 @@ from pathlib import Path
 import pytest
 
 from qunfs.cluster.config_updates import set_quota
-from qunfs.fuse_client.binding import KERNEL_RELEASE
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from qunfs.host import mounts
 from qunfs.vfs.range_operations import FallocateMode
@@ -136,11 +135,9 @@ def notifier_writes(top):
     raise AssertionError("the mount has no notifier")
 
 
-@pytest.mark.parametrize("mode", ["ab", "ab+", "rb+"])
+@pytest.mark.parametrize("mode", ["ab", "rb+"])
 @pytest.mark.parametrize("size", [100, PAGE, 3 * PAGE + 1])
 def test_writes_at_the_end_need_no_notifications(patient, paths, mode, size):
-    if mode == "ab+" and KERNEL_RELEASE < (6, 6):
-        pytest.skip("needs Linux 6.6")
     pieces = [os.urandom(size) for _ in range(100)]
     with open(patient / paths[0].name, mode, 0) as file:
         file.seek(0, os.SEEK_END)

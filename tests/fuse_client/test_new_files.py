@@ -1,19 +1,12 @@
-"""Whoever creates a file only to write it bypasses the kernel's pages, which others may use meanwhile."""
+"""Others read and map a new local file while its creator writes to it."""
 
 import mmap
 import os
 import subprocess
 import sys
 import threading
-from types import SimpleNamespace
 
 import pytest
-
-from qunfs.fuse_client.binding.handlers import Write
-from qunfs.fuse_client.binding.notifications import to_kernel
-from qunfs.fuse_client.page_cache import KernelCaches, PageCacheIO
-from qunfs.vfs.inodes import Inodes
-from qunfs.vfs.open_file import OpenFile
 
 pytestmark = pytest.mark.full
 
@@ -91,24 +84,3 @@ def test_a_mapping_and_the_writer_share_a_page(mappable):
             )
             os.fsync(other.fileno())
     assert (mappable / "f").read_bytes() == b"w" * ROUNDS + bytes(mmap.PAGESIZE - ROUNDS - 1) + b"m"
-
-
-async def test_pages_that_come_back_while_they_are_dropped_get_the_write(monkeypatch):
-    file, other, came = OpenFile(1), OpenFile(2), []
-
-    async def write(_handle, _offset, data, appends):
-        came.append(data)
-        return len(data)
-
-    def request(of, offset, data, mapped):
-        return pages.write(SimpleNamespace(file=of), Write(1, 0, 0, 0, offset, data, 0, mapped), True)
-
-    async def drop(*_notifications):
-        for page in [(file, 0), (file, 4), (file, 8), (other, 0)]:
-            await request(*page, b"....", True)
-
-    monkeypatch.setattr(to_kernel, "send", drop)
-    pages = PageCacheIO(KernelCaches(lambda _: None, Inodes(1.0)), None, SimpleNamespace(write=write))
-    assert await request(file, 3, b"abc", False) == 3
-    await request(file, 0, b"....", True)
-    assert came == [b"abc", b"...a", b"bc..", b"....", b"....", b"...."]
