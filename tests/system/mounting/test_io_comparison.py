@@ -1,0 +1,59 @@
+"""Every way to read and write gives on a mount what it gives on a local file system.  See ``io_comparison.py``."""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from qunfs.native import ROOT
+from tests.support.clusters import running
+from tests.support.guest import HOST, booted, require
+from tests.support.nfs_host import NfsHost
+from tests.support.programs import needs_fuse
+from tests.system.guest_python import PYTHON, interpreter, pack_qunfs
+from tests.system.mounting import io_calls, io_comparison
+
+pytestmark = pytest.mark.long
+
+MOUNTS = [(contents, options) for contents in ("local", "replicated") for options in ("rw", "writeback", "asyncdio")]
+
+
+def compare(folder, contents, options, seed, b=0):
+    if why := io_calls.why_unavailable():
+        pytest.skip(why)
+    with running(folder / "c", b=b, contents=contents) as made:
+        command = [sys.executable, "-m", io_comparison.__name__, made.directory, folder / "work", options, str(seed)]
+        ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True)
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+    assert "Traceback" not in ended.stderr
+
+
+@pytest.mark.full
+@needs_fuse
+@pytest.mark.parametrize(("contents", "options"), MOUNTS)
+def test_on_this_kernel(tmp_path, contents, options):
+    compare(tmp_path, contents, options, 1)
+
+
+@needs_fuse
+@pytest.mark.parametrize(("contents", "options"), [*MOUNTS, ("local", "sync"), ("replicated", "sync")])
+def test_with_six_servers(tmp_path, contents, options):
+    compare(tmp_path, contents, options, 2, b=1)
+
+
+@pytest.mark.parametrize(("contents", "options"), MOUNTS)
+def test_on_linux_6_1(tmp_path, contents, options):
+    """The guest has no disk, so the local file system is tmpfs."""
+    require("fusermount3", kernel="6.1")
+    machine, packages = NfsHost(tmp_path, contents=contents, addresses=[(HOST, 9000)]), tmp_path / "packages"
+    for module in (io_calls, io_comparison):
+        (path := packages / Path(module.__file__).relative_to(ROOT)).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(module.__file__, path)
+    pack_qunfs(packages)
+    with booted(["fusermount3", *interpreter(), tmp_path], kernel="6.1") as guest:
+        machine.prefix = guest.prefix
+        with machine.replica():
+            command = f"{PYTHON} -m {io_comparison.__name__} {tmp_path}/c /work {options} 1"
+            assert "Traceback" not in guest.run(f"PYTHONPATH={packages} {command}", patience_s=1800)
