@@ -53,18 +53,30 @@ The import contracts keep the constants of other packages out.
 _SUFFIX: Final = EXTENSION_SUFFIXES[0]
 
 
+def _files(top: Path, suffix: str) -> Iterator[str]:
+    """Yield the relative paths of the files with a suffix.  Every process pays for this, and ``rglob`` is slow."""
+    start = len(str(top)) + 1
+    for folder, folders, names in os.walk(top):
+        folders[:] = [name for name in folders if name != "__pycache__"]
+        yield from (f"{folder}/{name}"[start:] for name in names if name.endswith(suffix))
+
+
+def _sources(packages: Sequence[str]) -> list[str]:
+    return [f"{package}/{path}" for package in packages for path in _files(ROOT / package, ".py")]
+
+
 def modules() -> list[str]:
     """Return the source files to compile, relative to ROOT."""
-    found = [path.relative_to(ROOT) for package in _PACKAGES for path in (ROOT / package).rglob("*.py")]
-    return sorted([*(str(path) for path in found if path.name != "__init__.py"), *_MODULES])
+    return sorted([*(path for path in _sources(_PACKAGES) if not path.endswith("/__init__.py")), *_MODULES])
 
 
 def digest() -> str:
     """Return the hash of the current sources and Python version, which names their build's directory."""
     state = blake2b(f"{sys.implementation.cache_tag} {_SUFFIX} {modules()}".encode(), digest_size=16)
-    for path in sorted(path for package in _DIGESTED_PACKAGES for path in (ROOT / package).rglob("*.py")):
-        source = path.read_bytes()
-        state.update(b"%s\0%d\0" % (os.fsencode(path.relative_to(ROOT)), len(source)))
+    for path in sorted(_sources(_DIGESTED_PACKAGES)):
+        with open(f"{ROOT}/{path}", "rb", buffering=0) as file:
+            source = file.read()
+        state.update(b"%s\0%d\0" % (os.fsencode(path), len(source)))
         state.update(source)
     return state.hexdigest()
 
@@ -87,13 +99,12 @@ class _Finder:
         file = self._files.get(fullname)
         if file is None:
             return None
-        return spec_from_file_location(fullname, file, loader=ExtensionFileLoader(fullname, str(file)))
+        return spec_from_file_location(fullname, file, loader=ExtensionFileLoader(fullname, file))
 
 
-def _built(build: Path) -> Iterator[tuple[str, Path]]:
-    for file in build.rglob(f"*{_SUFFIX}"):
-        name = file.relative_to(build).as_posix().removesuffix(_SUFFIX)
-        yield name.replace("/", "."), file
+def _built(build: Path) -> Iterator[tuple[str, str]]:
+    for path in _files(build, _SUFFIX):
+        yield path.removesuffix(_SUFFIX).replace("/", "."), f"{build}/{path}"
 
 
 def install() -> None:

@@ -19,6 +19,8 @@ PAUSE_S = 0.15
 _REST_MAX_S = 8.0
 _TOGETHER_S = 4.0
 _CREATES = 2
+_SLEPT = object()
+"""A round yields this after a step that was no call."""
 
 
 class Worker(threading.Thread):
@@ -43,8 +45,9 @@ class Worker(threading.Thread):
                 if start < rested and self.rounds >= self._awaited:
                     continue
                 self._begun += 1
-                for _ in self._round_of(self.rounds):
-                    self.longest_s, began = max(self.longest_s, time.monotonic() - began), time.monotonic()
+                for step in self._round_of(self.rounds):
+                    waited_s = 0 if step is _SLEPT else time.monotonic() - began
+                    self.longest_s, began = max(self.longest_s, waited_s), time.monotonic()
                 self.rounds += 1
                 rested = began + min(self._rest * (began - start), _REST_MAX_S)
         except BaseException as error:
@@ -107,6 +110,7 @@ def contending_in(folder, name):
 
     def round_of(number):
         time.sleep(-time.monotonic() % _TOGETHER_S)
+        yield _SLEPT
         for one in range(_CREATES):
             yield (folder / f"{name}.{number}.{one}").touch(exist_ok=False)
         with (folder / "counter").open("r+b", buffering=0) as file:
