@@ -210,8 +210,8 @@ def take_turns(run, pairs):
                 pair.seek(start := pair.aligned(max(0, pair.local.stat().st_size - 2 * PAGE)))
                 pair.call(first, False, 4 * PAGE, start)
                 # Only fstat or a read through the page cache lowers the kernel's size, and so an append's position.
-                is_unaware = change in ("shortened", "emptied") and pair.flags & (os.O_WRONLY | os.O_DIRECT)
-                if is_unaware and pair.flags & os.O_APPEND:
+                has_no_pages = pair.flags & (os.O_WRONLY | os.O_DIRECT) or first == "copy_file_range"
+                if change in ("shortened", "emptied") and has_no_pages and pair.flags & os.O_APPEND:
                     pair.check_size()
                 pair.exercise(second)
     for pair in pairs:
