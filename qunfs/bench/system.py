@@ -86,6 +86,8 @@ class System:
     delay_ms: float = 0
     """Simulated network delay on the servers' replies to clients."""
     guest: GuestAccess | None = None
+    mount_options: str = ""
+    """The user's options for every mount of this cluster."""
 
     @property
     def is_temporary(self) -> bool:
@@ -220,6 +222,7 @@ def scratch_name() -> str:
 
 def mount(system: System, options: str = "", client: str | None = None) -> None:
     """Mount a running cluster.  Raises LocalError with the reason if that fails."""
+    options = f"{system.mount_options},{options}".strip(",")
     arguments = [*(["-o", options] if options else []), *(["--client", client] if client else [])]
     # Use a separate contents folder, because the client's own may hold its files and unsent updates.
     if guest := system.guest:

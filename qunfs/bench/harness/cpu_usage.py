@@ -63,6 +63,14 @@ def children(pid: int) -> list[int]:
     return found
 
 
+def with_descendants(pids: Iterable[int]) -> list[int]:
+    """Return these PIDs and those of all their descendants."""
+    found = list(set(pids))
+    for pid in found:
+        found += [child for child in children(pid) if child not in found]
+    return found
+
+
 def rss_bytes(pid: int) -> int:
     """Return a process's resident memory in bytes, or 0 if it no longer exists."""
     with contextlib.suppress(OSError, ValueError, IndexError):

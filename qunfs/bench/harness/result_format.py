@@ -90,8 +90,18 @@ _FIELD_TYPES: Final[Mapping[str, type | UnionType]] = {
 
 
 def record(configuration: Figures, runs: Sequence[Figures], **more: Any) -> Figures:
-    """Return a result record that holds the configuration, the medians over the runs, and the runs themselves."""
+    """Return a result record that holds the configuration, the medians over the runs, and the runs themselves.
+
+    The servers of a user's cluster that were silent in any run count as dead.
+    """
+    if configuration.get("cluster") and (silent := silent_in(runs)):
+        more |= {"fault": DEAD, "struck": silent}
     return {**configuration, **medians(runs), **more, "repeat": len(runs), "runs": list(runs)}
+
+
+def silent_in(runs: Iterable[Figures]) -> list[int]:
+    """Return the servers that did not report their status at the start or the end of any of these runs."""
+    return sorted({server for run in runs for server in run.get("silent", ())})
 
 
 def medians(runs: Sequence[Figures]) -> Figures:
@@ -207,8 +217,10 @@ def read_all(
     """Read all result documents in a directory in order of file name, skipping other programs' JSON files.
 
     For each unreadable file, call ``on_damage`` with the error message, or raise LocalError if there is no such
-    callback.  Also raises LocalError if no document is found.
+    callback.  Also raises LocalError if no document is found.  ``directory`` may be a single file too.
     """
+    if directory.is_file():
+        return [reader(directory)]
     try:
         files = sorted(directory.iterdir())
     except OSError as error:

@@ -9,7 +9,7 @@ from typing import Final, Protocol
 from qunfs.bench.harness.clients import ClientProcessGroup, MergedReports, Progress
 from qunfs.bench.harness.cpu_usage import TICKS_PER_S, CpuSample, children, foreign, moment
 from qunfs.bench.harness.latencies import summary
-from qunfs.bench.harness.result_format import FOREIGN_MAX, Figures, per, significant
+from qunfs.bench.harness.result_format import FOREIGN_MAX, Figures, per, significant, silent_in
 from qunfs.bench.harness.servers import Counters, ServerSample, ServerUsage, look_at, projected_ops_per_s
 
 ATTEMPTS: Final = 3
@@ -128,6 +128,7 @@ class MeasurementInterval:
             "foreign_cpu": significant(others.share),
             "stolen_cpu": significant(others.stolen),
             "disturbed": others.share > FOREIGN_MAX,
+            **({"silent": work.silent} if work.silent else {}),
         }
 
 
@@ -231,4 +232,5 @@ def combined(parts: Sequence[Figures], latencies_ns: Sequence[int], n: int, q: i
         "foreign_cpu": mean("foreign_cpu"),
         "stolen_cpu": mean("stolen_cpu"),
         "disturbed": mean("foreign_cpu") > FOREIGN_MAX,
+        **({"silent": silent} if (silent := silent_in(parts)) else {}),
     }

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs.bench.harness.cpu_usage import children
+from qunfs.bench.harness.cpu_usage import with_descendants
 from qunfs.bench.harness.mounting import NoServers, mounted_with, passed_through, passthrough_directories
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import FOREIGN_MAX, HEALTHY, WITHOUT_SERVERS, Figures
@@ -100,10 +100,7 @@ def processes_behind(places: Sequence[BenchmarkTarget]) -> list[int]:
 
     Their background work must not count as CPU use by unrelated programs.
     """
-    found = list({pid for place in places for pid in (*place.servers.pids(), *place.pids) if pid})
-    for pid in found:
-        found += [child for child in children(pid) if child not in found]
-    return found
+    return with_descendants(pid for place in places for pid in (*place.servers.pids(), *place.pids) if pid)
 
 
 def adjust_disturbance(place: BenchmarkTarget, run: Figures) -> Figures:
@@ -112,8 +109,11 @@ def adjust_disturbance(place: BenchmarkTarget, run: Figures) -> Figures:
     This applies to a file system that the user supplied (a rival), whose own processes cannot be distinguished from
     unrelated programs.
     """
-    if place.pids or not place.configuration.get("rival"):
-        return run
+    return run if place.pids or not place.configuration.get("rival") else by_stolen_time(run)
+
+
+def by_stolen_time(run: Figures) -> Figures:
+    """Return ``run``, counting only hypervisor steal time as outside CPU use."""
     return {**run, "foreign_cpu": run["stolen_cpu"], "disturbed": run["stolen_cpu"] > FOREIGN_MAX}
 
 
@@ -122,6 +122,8 @@ def conditions_of(one: Mapping[str, Any]) -> str:
     contents = ", replicated" if one.get("contents") == "replicated" else ""
     faulty = f", t={one['t']}" if one.get("t") not in (None, one["b"]) else ""
     fault = f", {one['fault']}" if "fault" in one else ""
+    if one.get("cluster") and one.get("struck"):
+        fault = f", {len(one['struck'])} {one['fault']}"
     return faulty + contents + (f", {one['delay_ms']:g} ms" if one.get("delay_ms") else "") + fault
 
 
@@ -156,6 +158,19 @@ def set_shares(configurations: Sequence[Figures], runs: Sequence[Figures]) -> No
                 continue  # Skip another file system that was measured with a different network delay.
             likes = [name for name, change in easier.items() if theirs == ours | change]
             for name in [theirs["variant"]] if theirs["b"] is None else likes:
-                pairs = zip((run, *run.get("parts", ())), (other, *other.get("parts", ())), strict=True)
-                for one, yardstick in pairs:
-                    set_ratio(f"share_of_{name}", one, yardstick)
+                _set_share(name, run, other)
+
+
+def set_level_shares(records: Sequence[Figures]) -> None:
+    """If there are several fault levels, add ``share_of_first_level``: the speed relative to the lowest, healthy."""
+    ours = [one for one in records if one["b"] is not None]
+    if len({(one["b"], one["t"]) for one in ours}) > 1:
+        firsts: dict[object, Figures] = {}
+        for one in ours:  # They were measured from the lowest level up, and healthy first.
+            first = firsts.setdefault(tuple(map(one.get, ("variant", "durability", "contents", "delay_ms"))), one)
+            _set_share("first_level", one, first)
+
+
+def _set_share(name: str, run: Figures, other: Figures) -> None:
+    for one, yardstick in zip((run, *run.get("parts", ())), (other, *other.get("parts", ())), strict=True):
+        set_ratio(f"share_of_{name}", one, yardstick)

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from qunfs.bench.harness.result_format import Figures
+from qunfs.bench.harness.result_format import HEALTHY, Figures
 from qunfs.bench.harness.rounds import blamed_on, over_rounds
 from qunfs.bench.harness.runs import Tell, Timing, undisturbed
 from qunfs.bench.levels import trials
@@ -96,7 +96,7 @@ def rounds(
             pairs = [(fault, one) for one in order for fault in faults]
         for name, fault, level in ((name, *pair) for name in named for pair in pairs):
             if (name, fault, level) in cells:
-                what = f"round {number}, {name}, {level.name}, {fault}"
+                what = f"round {number}, {name}, {level.name}" + f", {fault}" * (list(faults) != [HEALTHY])
                 step(what)
                 with blamed_on(what):
                     try:

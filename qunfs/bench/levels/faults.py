@@ -87,7 +87,7 @@ class FaultInjector:
         assert self.among([fault]), "faults must never be injected into a user's cluster"
         if fault == HEALTHY:
             self._prepare(fault)
-            return measure(contextlib.nullcontext) | self.described(fault)
+            return self.described(fault) | measure(contextlib.nullcontext)
         for _ in range(_TRIES):
             if (record := self._try_fault(fault, measure)) is not None:
                 return record | self.described(fault)

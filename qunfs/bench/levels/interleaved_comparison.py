@@ -12,7 +12,7 @@ import contextlib
 import random
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from statistics import median
 from typing import Final
@@ -87,11 +87,17 @@ def _copy_of(level: FaultInjector, step: Tell) -> Iterator[FaultInjector]:
     made, place = configuration(level.system, ""), level.system.directory.parent
     with (
         temporary_replicas(
-            made["b"], made["durability"], place, step, contents=made["contents"], t=made["t"]
+            made["b"],
+            made["durability"],
+            place,
+            step,
+            contents=made["contents"],
+            t=made["t"],
+            delay_ms=made["delay_ms"],
         ) as system,
         observed(system) as servers,
     ):
-        yield FaultInjector(system, servers)
+        yield FaultInjector(replace(system, mount_options=level.system.mount_options), servers)
 
 
 def _rank(level: FaultInjector) -> tuple[int, int]:

@@ -6,6 +6,7 @@ from typing import Final
 from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING
 from qunfs.bench.harness.rounds import ROUNDS_MIN, Ratio
 from qunfs.bench.report.levels import (
+    COMMAND,
     LATENCY,
     POSTMARK,
     THROUGHPUT,
@@ -25,19 +26,31 @@ _UNSTEADY: Final = "The runs differ too much to tell"
 def sentences(table: FaultLevelTable) -> list[str]:
     """Return sentences on the cost of fault tolerance, of tolerating one more fault, and of actual faults.
 
-    Use the PostMark results if there are any, and otherwise the update throughput.
+    Use the results of a command or of PostMark if there are any, and otherwise the update throughput.
     """
-    measure = POSTMARK if table.of(POSTMARK) else THROUGHPUT
+    measure = next(filter(table.of, (COMMAND, POSTMARK)), THROUGHPUT)
     levels = [level for level in table.levels if table.value(level, HEALTHY, measure)]
     if not levels:
-        return ["No healthy run is among the results, so there is nothing to compare with: add --under healthy."]
+        remedy = (
+            "start all servers, measure again, and report both" if table.levels[0].cluster else "add --under healthy"
+        )
+        return [f"No healthy run is among the results, so there is nothing to compare with: {remedy}."]
     return [_tolerance(table, measure, levels), _step(table, measure, levels), _faults(table, measure, levels)]
 
 
 def warnings(table: FaultLevelTable) -> list[str]:
-    """Return a warning if other programs disturbed most of the table's runs."""
+    """Return warnings if other programs disturbed most of the table's runs, or a command hardly used the mount."""
     are_most = 2 * sum(table.is_disturbed(*cell) for cell in table.records) > len(table.records)
-    return ["Other programs disturbed most of these runs. Measure again on an idle machine."] if are_most else []
+    found = ["Other programs disturbed most of these runs. Measure again on an idle machine."] if are_most else []
+    if any(map(_is_nearly_idle, table.of(COMMAND))):
+        found.append("The command hardly used the mount. Check that it does its work in its working directory.")
+    return found
+
+
+def _is_nearly_idle(one: Figures) -> bool:
+    """Return whether a command gave the mount little more work than a log file would."""
+    busy = one["client_cpu_us_per_op"] / 1e6 / max(1, one["seconds"])
+    return bool(busy < (0.05 if one["round_trips_per_op"] < 20 else 0.01))
 
 
 def uncompiled(documents: Sequence[Figures]) -> list[str]:
@@ -54,7 +67,7 @@ def skipped_levels_note(documents: Sequence[Figures]) -> list[str]:
 
 
 def _subject(measure: Metric) -> str:
-    return "PostMark" if measure is POSTMARK else "updating"
+    return {POSTMARK: "PostMark", COMMAND: "the command"}.get(measure, "updating")
 
 
 def _too_few(question: str) -> str:
@@ -72,6 +85,8 @@ def _tolerance(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> 
     With only one level, give its absolute rate.
     """
     first, *others = levels
+    if not others and measure is COMMAND:
+        return f"At {first.name}, with all servers healthy, the command takes {table.cells(first, HEALTHY)[0]} seconds."
     if not others:
         rate = rounded(table.value(first, HEALTHY, measure) or 0)
         done = f"PostMark makes {rate} transactions" if measure is POSTMARK else f"clients make {rate} updates"
@@ -137,6 +152,8 @@ def _faults(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> str
             costs.append(f"{percent_range(min(values), max(values))} with {who}")
     phrases = [*doubts, _too_few(f"what {' and '.join(scarce)} cost")] if scarce else doubts
     if not costs and not phrases:
+        if any(fault != HEALTHY for _, fault, _ in table.records):
+            return "A level with faulty servers has no healthy run to compare with."
         return "No server died or lied in these runs: qunfs bench compare measures that on temporary clusters."
     if costs:
         chance = " (more than 100% may be chance)" * (round(most, 2) > 1)
@@ -147,7 +164,8 @@ def _faults(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> str
         phrases.append(f"The longest stall under a fault was {milliseconds(max(stalls))}.")
     runs = {id(run): run for one in table.records.values() for run in one["runs"]}.values()
     if lies := sum(int(run.get("lies", 0) + run.get("block_lies", 0)) for run in runs):
-        phrases.append(f"All results were right despite {counted(lies, 'lie')}.")
+        outcome = "The command succeeded" if measure is COMMAND else "All results were right"
+        phrases.append(f"{outcome} despite {counted(lies, 'lie')}.")
     return " ".join(phrases)
 
 

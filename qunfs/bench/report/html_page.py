@@ -125,7 +125,7 @@ def _level_comparison(table: levels.FaultLevelTable) -> str:
     items = "".join(f"<li>{html.escape(sentence)}</li>" for sentence in conclusions.sentences(table))
     items += "".join(f"<li><b>{warning}</b></li>" for warning in conclusions.warnings(table))
     about = "".join(f"<th class='text about'>{name}</th>" for name in ("level", "servers", "survives"))
-    figures = "".join(f"<th>{name}</th>" for name in levels.HEAD)
+    figures = "".join(f"<th>{name}</th>" for name in table.head)
     head = f"<thead><tr>{about}<th class='text'>state</th>{figures}</tr></thead>"
     body = "".join(_level(table, level) for level in table.levels)
     drawn = _panels(level_plot.measured(table))
@@ -141,7 +141,7 @@ def _level(table: levels.FaultLevelTable, level: levels.Level) -> str:
     The level's description appears to the left of its results, or in a header row above them on a narrow screen.
     """
     faults, name = table.faults(level), f"<b>{html.escape(level.name)}</b>"
-    band = f"<th colspan='{1 + len(levels.HEAD)}'>{name}: {level.servers}, survives {level.survives}</th>"
+    band = f"<th colspan='{1 + len(table.head)}'>{name}: {level.servers}, survives {level.survives}</th>"
     about = "".join(
         f"<th class='about' rowspan='{len(faults)}'>{text}</th>" for text in (name, level.n, level.survives)
     )
@@ -151,7 +151,7 @@ def _level(table: levels.FaultLevelTable, level: levels.Level) -> str:
             f"<b>{share}</b> <small>{figure}</small>" if share else figure
             for share, figure in table.cells(level, fault)
         ]
-        state = f"<td class='text {fault}'><i>{_MARKERS[fault]}</i>{level.state(fault)}</td>"
+        state = f"<td class='text {fault}'><i>{_MARKERS[fault]}</i>{table.state(level, fault)}</td>"
         lines.append(f"<tr>{'' if index else about}{state}{''.join(f'<td>{cell}</td>' for cell in cells)}</tr>")
     return f"<tbody>{''.join(lines)}</tbody>"
 

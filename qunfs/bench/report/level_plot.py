@@ -8,8 +8,8 @@ from qunfs.bench.harness.drawing import Line, Panel, paper_line, require_matplot
 from qunfs.bench.harness.result_format import HEALTHY
 from qunfs.bench.report import projection, published_results
 from qunfs.bench.report.levels import (
+    COMMAND,
     LATENCY,
-    MEASURES,
     POSTMARK,
     SHOWN_FAULTS,
     THROUGHPUT,
@@ -22,6 +22,7 @@ from qunfs.bench.report.levels import (
 
 _LABELS: Final = dict(zip(SHOWN_FAULTS, ("healthy", "with dead servers", "with liars"), strict=True))
 _TITLES: Final = {
+    COMMAND: "the command's speed",
     POSTMARK: "PostMark",
     LATENCY: "latency (lower is better)",
     THROUGHPUT: "throughput",
@@ -46,7 +47,7 @@ def draw(documents: Sequence[Figures], stem: Path) -> list[Path]:
 def plotted(table: FaultLevelTable) -> list[Metric]:
     """Return the metrics with a fault-free result at the lowest fault level and at least one more to compare with."""
     first = table.levels[0]
-    return [one for one in MEASURES if table.value(first, HEALTHY, one) and len(table.of(one)) > 1]
+    return [one for one in table.measures if table.value(first, HEALTHY, one) and len(table.of(one)) > 1]
 
 
 def panels(table: FaultLevelTable) -> list[Panel]:

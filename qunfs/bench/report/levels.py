@@ -5,14 +5,15 @@ alternating time slices in which the speeds are measured (:mod:`qunfs.bench.leve
 """
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import cycle, islice
 from operator import truediv
 from pathlib import PurePath
 from statistics import median
-from typing import Any, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple
 
+from qunfs.base.formatting import plain
 from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, fault_of
 from qunfs.bench.harness.rounds import PARTS, ROUNDS_MIN, SPREAD_MAX, Ratio, ratio_of
 
@@ -79,6 +80,10 @@ def _is_increment(one: Figures) -> bool:
     return (one["workload"], one["operation"], one["variant"]) == ("counter", "increment", "normal")
 
 
+def _struck(one: Figures) -> int:
+    return len(one.get("struck", ()))
+
+
 def _ms(one: Figures, name: str) -> float | None:
     us = (one["latency_us"] or {}).get(name)
     return us / 1000 if us else None
@@ -87,6 +92,7 @@ def _ms(one: Figures, name: str) -> float | None:
 POSTMARK: Final = Metric("PostMark", _is_postmark, lambda one: one["ops_per_s"])
 LATENCY: Final = Metric("latency", _is_increment, lambda one: _ms(one, "p50"), is_time=True)
 THROUGHPUT: Final = Metric("throughput", _is_increment, lambda one: one["ops_per_s"])
+COMMAND: Final = Metric("command", lambda one: one["workload"] == "command", lambda one: 1 / one["seconds"])
 MEASURES: Final = (POSTMARK, LATENCY, THROUGHPUT)
 HEAD: Final = (*(measure.name for measure in MEASURES), "p99", "stall")
 
@@ -104,6 +110,9 @@ class Cell(NamedTuple):
 @dataclass(slots=True)
 class FaultLevelTable:
     """A comparison of fault levels that were measured under the same conditions."""
+
+    measures: ClassVar[Sequence[Metric]] = MEASURES
+    head: ClassVar[Sequence[str]] = HEAD
 
     conditions: str
     without_postmark: str = ""
@@ -126,7 +135,9 @@ class FaultLevelTable:
     @property
     def levels(self) -> list[Level]:
         """The table's fault levels in ascending order.  The first is the baseline for relative values."""
-        return sorted({level for level, _, _ in self.records})
+        found = {level for level, _, _ in self.records}
+        # A user's cluster that had dead servers cannot be the baseline, so it comes last.
+        return sorted(found, key=lambda one: (bool(one.cluster) and HEALTHY not in self.faults(one), one))
 
     def of(self, measure: Metric) -> list[Figures]:
         """Return the result records in a metric's column."""
@@ -134,7 +145,20 @@ class FaultLevelTable:
 
     def faults(self, level: Level) -> list[str]:
         """Return the faults, including "healthy", under which a level was measured."""
-        return [fault for fault in SHOWN_FAULTS if any((level, fault, one) in self.records for one in MEASURES)]
+        return [fault for fault in SHOWN_FAULTS if any((level, fault, one) in self.records for one in self.measures)]
+
+    def worst(self, level: Level, fault: str) -> Figures:
+        """Return the record of a row in which the most servers were faulty."""
+        found = (self.records.get((level, fault, one)) for one in self.measures)
+        return max(filter(None, found), key=_struck)
+
+    def state(self, level: Level, fault: str) -> str:
+        """Return a row's label.  A user's cluster may have fewer dead servers than it tolerates."""
+        one = self.worst(level, fault)
+        if not (level.cluster and one.get("struck")):
+            return level.state(fault)
+        is_steady = len({len(run.get("silent", ())) for run in one["runs"]}) == 1
+        return f"{_struck(one)} {fault}" + " at times" * (not is_steady)
 
     def value(self, level: Level, fault: str, measure: Metric) -> float | None:
         """Return a cell's absolute value, or None if it was not measured."""
@@ -208,6 +232,11 @@ class FaultLevelTable:
         """The metric that supplies the p99 and longest-stall columns: PostMark if it has latencies, else updates."""
         return POSTMARK if any(_ms(one, "p99") for one in self.of(POSTMARK)) else LATENCY
 
+    def p99_ms(self, level: Level, fault: str) -> float | None:
+        """Return the 99th percentile of a row's latencies, in milliseconds."""
+        waited = self.records.get((level, fault, self.waits))
+        return None if waited is None else _ms(waited, "p99")
+
     def stall_ms(self, level: Level, fault: str) -> float | None:
         """Return the duration of the slowest operation in any run of a level under a fault, in milliseconds."""
         runs = self.records.get((level, fault, self.waits), {}).get("runs", ())
@@ -215,8 +244,7 @@ class FaultLevelTable:
 
     def cells(self, level: Level, fault: str) -> list[Cell]:
         """Return a row's cells, one for each column in ``HEAD``."""
-        waited = self.records.get((level, fault, self.waits))
-        waits = (None if waited is None else _ms(waited, "p99"), self.stall_ms(level, fault))
+        waits = (self.p99_ms(level, fault), self.stall_ms(level, fault))
         return [*(self._cell(level, fault, one) for one in MEASURES), *(Cell("", milliseconds(ms)) for ms in waits)]
 
     def _cell(self, level: Level, fault: str, measure: Metric) -> Cell:
@@ -240,7 +268,12 @@ class FaultLevelTable:
 
     def legend(self) -> list[str]:
         """Return the lines that explain the columns and how reliable their values are."""
-        lines = [f"Shares are of {self.levels[0].name}, healthy. {self.conditions}."]
+        first = self.levels[0]
+        baseline = f"Shares are of {first.name}, healthy. " if HEALTHY in self.faults(first) else ""
+        return [f"{baseline}{self.conditions}.", *self._meanings(), *self._reliability()]
+
+    def _meanings(self) -> list[str]:
+        lines = []
         if postmarks := self.of(POSTMARK):
             one = postmarks[0]
             count = f"{one['transactions']:,} " if "transactions" in one and not self.turns else ""
@@ -257,9 +290,12 @@ class FaultLevelTable:
         lines.append(f"p99: 99% of {what} took no longer. Stall: the longest one.")
         if self.fault_turns:
             lines.append("Speeds are those under a lasting fault. p99 and stall are from runs during which it strikes.")
-        elif any(fault != HEALTHY for _, fault, _ in self.records):
+        elif any(fault != HEALTHY and not level.cluster for level, fault, _ in self.records):
             lines.append("Faults strike during the run. Speeds include the stall, so short runs overstate their cost.")
-        lines += self._spread()
+        return lines
+
+    def _reliability(self) -> list[str]:
+        lines = self._spread()
         if any(self._is_uncertain(share) for key in self.records if (share := self.estimate(*key))):
             lines.append(f"? Uncertain: its runs are too few, or stray more than {SPREAD_MAX:.0%} from this share.")
         if any(self.is_disturbed(*key) for key in self.records):
@@ -273,7 +309,7 @@ class FaultLevelTable:
     def _gaps(self) -> list[str]:
         """Return the names of the empty cells in columns that have figures."""
         return [
-            f"{measure.name} at {level.name}, {level.state(fault)}"
+            f"{measure.name} at {level.name}, {self.state(level, fault)}"
             for measure in MEASURES
             for level in self.levels
             for fault in self.faults(level)
@@ -309,6 +345,26 @@ class FaultLevelTable:
         return lines
 
 
+class _CommandTable(FaultLevelTable):
+    """A comparison of fault levels by the time that a user's command takes."""
+
+    measures, head = (COMMAND,), ("seconds", "spread", "share", "lies")
+
+    def cells(self, level: Level, fault: str) -> list[Cell]:
+        one = self.records[level, fault, COMMAND]
+        each = sorted(run["seconds"] for run in one["runs"])
+        middle, low, high = (f"{its:,.{3 if its < 1 else 2}f}" for its in (one["seconds"], each[0], each[-1]))
+        spread, share = f"{low}-{high}" * (len(each) > 1), self._cell(level, fault, COMMAND).share
+        lies = f"{sum(run['lies'] for run in one['runs']):,}" * (fault == LYING)
+        return [Cell("", text or "-") for text in (middle + "*" * one["disturbed"], spread, share, lies)]
+
+    def _meanings(self) -> list[str]:
+        return [
+            "Spread: the fastest and the slowest run. A share of 50% is half the speed, or twice the time.",
+            "A fault lasts throughout a run. Lies: the replicas' false replies in all runs, and while setting them up.",
+        ]
+
+
 def counted(number: int, thing: str) -> str:
     """Format a count with its noun, such as "1 server" or "6 servers"."""
     return f"{number:,} {thing}{'s' * (number != 1)}"
@@ -336,15 +392,24 @@ def tables(documents: Sequence[Figures]) -> list[FaultLevelTable]:
     """
     groups: dict[str, list[tuple[Figures, Figures]]] = {}
     for document, one in _candidates(documents):
-        groups.setdefault(_conditions(document, one), []).append((document, one))
+        # A user's clusters share a table whatever their settings, which then go into the names of the rows.
+        groups.setdefault(_conditions(document, one, () if one.get("cluster") else _settings(one)), []).append(
+            (document, one)
+        )
     found = []
-    for conditions, group in groups.items():
-        table = FaultLevelTable(conditions, group[-1][0].get("without_postmark") or "")
+    for group in groups.values():
+        alike = set.intersection(*(set(_settings(one)) for _, one in group))
+        kind = _CommandTable if COMMAND.takes(group[0][1]) else FaultLevelTable
+        table = kind(_conditions(*group[0], alike), group[-1][0].get("without_postmark") or "")
         table.missed = list(dict.fromkeys(turn for document, _ in group for turn in document.get("missed", ())))
         planned = {clients for document, _ in group for clients in document.get("loads", ())}
-        names = _short_names({_level(one) for _, one in group})
-        for measure in MEASURES:
+        short, names = _short_names({_level(one) for _, one in group}), {}
+        for measure in table.measures:
             for one in _comparable([one for _, one in group if measure.takes(one)], measure, planned):
+                level, own = short[_level(one)], [each for each in _settings(one) if each not in alike]
+                if 0 < _struck(one) < max(_struck(other) for _, other in group if _level(other) == _level(one)):
+                    own += [f"{_struck(one)} down"] * bool(level.cluster)  # A level has only one row for dead servers.
+                names[_level(one)] = level._replace(cluster=", ".join([plain(level.cluster), *own]))
                 table.records[names[_level(one)], fault_of(one), measure] = one
         shown = {id(one) for one in table.records.values()}
         _add_turns(table, [document.get("turns") for document, one in group if id(one) in shown], names)
@@ -372,6 +437,8 @@ def _add_turns(table: FaultLevelTable, of_records: Sequence[Figures | None], nam
     for series in turns["series"]:
         if series["measure"] == "projection":
             table.projected[_level(series)] = series["values"]
+        elif _level(series) not in names:
+            continue
         elif is_one_comparison and any(one.name == series["measure"] and table.of(one) for one in MEASURES):
             table.turns[names[_level(series)], series["measure"]] = series["values"]
     for fault, its in turns.get("faults", {}).items():
@@ -403,20 +470,25 @@ def _level(one: Figures) -> Level:
     return Level(b, t, one["n"] or 3 * t + 2 * b + 1, one.get("cluster") or "")
 
 
-def _conditions(document: Figures, one: Figures) -> str:
+def _settings(one: Figures) -> tuple[str, str]:
+    durability = {"sync": "with fsync", "async": "without fsync"}.get(one["durability"], "durability unknown")
+    return durability, f"{one.get('contents') or 'local'} contents"
+
+
+def _conditions(document: Figures, one: Figures, settings: Container[str]) -> str:
     """Describe the conditions that two records must share to be comparable: machine, fsync, contents and network."""
     machine = document.get("machine", {})
     where = f"{machine.get('processors', '?')} processors ({machine.get('processor') or 'unknown'})"
     parts = [
         "Your own clusters" if one.get("cluster") else f"All servers and clients share {where}",
-        {"sync": "with fsync", "async": "without fsync"}.get(one["durability"], "durability unknown"),
-        f"{one.get('contents') or 'local'} contents",
+        *(each for each in _settings(one) if each in settings),
     ]
     if one.get("delay_ms"):
         parts.append(f"{one['delay_ms']:g} ms of delay")
     if not one.get("cluster") and one.get("unix_connections") == 0:
         parts.append("over TCP")
-    return ", ".join(parts)
+    typed = {"mount_options": "mounted with", "config": "with PostMark's", "run": "running", "prepare": "after"}
+    return ", ".join(parts + [f'{words} "{plain(one[name])}"' for name, words in typed.items() if one.get(name)])
 
 
 def _comparable(records: Sequence[Figures], measure: Metric, planned: set[int]) -> list[Figures]:
@@ -439,9 +511,9 @@ def _comparable(records: Sequence[Figures], measure: Metric, planned: set[int]) 
 
 def rows(table: FaultLevelTable) -> list[list[str]]:
     """Return the table as rows of plain-text cells, starting with the header row."""
-    found = [["level", "servers", "survives", "state", *HEAD]]
+    found = [["level", "servers", "survives", "state", *table.head]]
     for level in table.levels:
         for place, fault in enumerate(table.faults(level)):
             about = ["", "", ""] if place else [level.name, str(level.n), level.survives]
-            found.append([*about, level.state(fault), *map(str, table.cells(level, fault))])
+            found.append([*about, table.state(level, fault), *map(str, table.cells(level, fault))])
     return found

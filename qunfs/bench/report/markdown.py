@@ -1,5 +1,6 @@
 """Format the comparison of fault levels as Markdown."""
 
+import re
 from collections.abc import Sequence
 
 from qunfs.bench.report import levels, projection
@@ -9,13 +10,17 @@ def markdown(documents: Sequence[levels.Figures]) -> str:
     """Return the tables with their legends, each followed by its projection."""
     blocks = []
     for table in levels.tables(documents):
-        blocks += [_table(levels.rows(table)), "\n".join(table.legend()).replace("*", r"\*")]
+        blocks += [_table(levels.rows(table)), _escaped("\n".join(table.legend()))]
         if table.projected:
-            notes = "\n".join((projection.sentence(table), *projection.legend(table))).replace("*", r"\*")
+            notes = _escaped("\n".join((projection.sentence(table), *projection.legend(table))))
             blocks += [f"### {projection.TITLE}", _table(projection.rows(table)), notes]
     return "\n\n".join(blocks)
 
 
 def _table(rows: Sequence[Sequence[str]]) -> str:
     head, *body = rows
-    return "\n".join(f"| {' | '.join(row)} |" for row in (head, ["---"] * len(head), *body)).replace("*", r"\*")
+    return "\n".join(f"| {' | '.join(map(_escaped, row))} |" for row in (head, ["---"] * len(head), *body))
+
+
+def _escaped(text: str) -> str:
+    return re.sub(r"[\\`*_<\[|&$~]", r"\\\g<0>", text)

@@ -208,6 +208,7 @@ def _protocol(one: Figures) -> str:
 COLUMNS: Final = (
     ("b", field("b", digits=0)),
     ("n", field("n", digits=0)),
+    ("dead", lambda one: str(len(one.get("struck", ())) or "")),
     ("clients", field("clients", digits=0)),
     *COMMON,
     ("range", spread),

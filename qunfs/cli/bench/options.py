@@ -121,6 +121,9 @@ AlsoOption = Annotated[
     list[str] | None,
     typer.Option("--also", metavar="OPTS", help="Also measure a mount with -o OPTS; may be given several times."),
 ]
+MountOption = Annotated[
+    list[str] | None, typer.Option("-o", metavar="OPTS", help="Options for the mounts, such as writeback.")
+]
 TimeoutOption = Annotated[
     float,
     duration_option(min=0.0, max=86400.0, metavar="S", help="How long the kernel may cache attributes and names."),

@@ -16,6 +16,7 @@ from qunfs.cli.bench.options import (
     FaultsOption,
     FilesOption,
     JsonOption,
+    MountOption,
     PlaceOption,
     PlotOption,
     RepeatOption,
@@ -25,6 +26,7 @@ from qunfs.cli.bench.options import (
 )
 from qunfs.cli.bench.output import BenchmarkProgress, Figures, field, number, sink, throughput
 from qunfs.cli.options import Durability, DurabilityOption
+from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -45,6 +47,7 @@ ONLY_WITH_A_MOUNT: Final = (
     "cluster",
     "faulty",
     "under",
+    "mount_options",
 )
 ONLY_WITH_REPLICAS: Final = ("faults", "durability", "direct", *ONLY_WITH_A_MOUNT, "place", "plot_to")
 
@@ -73,7 +76,9 @@ def postmark(
     attempts: AttemptsOption = 3,
     plain: Annotated[
         Path | None,
-        typer.Option("--directory", metavar="PATH", help="Run in this directory alone, with no replicas at all."),
+        typer.Option(
+            "--directory", metavar="PATH", help="Run in this directory, such as your mount, and start no cluster."
+        ),
     ] = None,
     place: PlaceOption = None,
     json_to: JsonOption = None,
@@ -86,18 +91,23 @@ def postmark(
     client: ClientOption = None,
     faulty: FaultyOption = None,
     under: UnderOption = None,
+    config: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="Use the settings of this PostMark file, except its location.")
+    ] = None,
+    mount_options: MountOption = None,
 ) -> None:
     """Run PostMark.
 
     PostMark runs on a mount of a temporary cluster.  qunfs times its phases and checks its operation counts.
     "transactions per second" covers only the transaction phase.  With --direct, PostMark's operations are replayed
-    without a mount.  With --directory, PostMark runs in an ordinary directory.
+    without a mount.  With --directory, PostMark runs in any directory.  With --config, the counts are not checked,
+    but each complaint of PostMark is an error.
 
     \b
     Example:
       qunfs bench postmark --faults 1 --floor --timeout 60
       qunfs bench postmark --faults 0-5 --direct --json direct.json --plot plots
-      qunfs bench postmark --directory /tmp
+      qunfs bench postmark --directory /mnt/qunfs --config mail.pmrc
       qunfs bench postmark --faults 1,2 --under healthy,dead,lying --files 500 --transactions 2000
       qunfs bench postmark --cluster c --rival nfs=/mnt/nfs --files 500 --transactions 2000
 
@@ -106,14 +116,24 @@ def postmark(
     _refuse_contradictions(context, plain, direct)
     refuse_beside_cluster(context)
     fault_names = faults_of(faults, faulty, under)
-    clusters = target_options.Clusters([durability], contents, delay, cluster, client, place, faulty, fault_names)
+    options = ",".join(mount_options or ())
+    target_options.check_options({"": options})
+    clusters = target_options.Clusters(
+        [durability], contents, delay, cluster, client, place, faulty, fault_names, options
+    )
     others = target_options.rivals_of(rival)
     if also and not floor:
         raise typer.BadParameter("--also adds a mount to those of --floor: give that too")
     from qunfs.bench.harness.result_format import document
+    from qunfs.bench.harness.targets import set_level_shares
     from qunfs.bench.system import interruptible
+    from qunfs.bench.workloads.postmark import user_file
 
     given = {"size": (files, transactions), "repeat": repeat, "attempts": attempts}
+    if config is not None:
+        given |= user_file.read(config)._asdict()
+        where = f"a directory in {plain}" if plain else "the mount"
+        say(f"using the workload of {config}, with its location replaced by {where}")
     with (
         interruptible(),
         sink(json_to, plot_to) as out,
@@ -130,15 +150,19 @@ def postmark(
                 else:
                     beside = floor and b == faults[0]
                     records += _through_fuse(b, clusters, rivals, view, given, timeout, nocto, beside, also or [])
-        columns = [column for column in COLUMNS if not under or column[0] in ("where", "n", "transactions/s")]
-        out.finish(document("postmark", records), (*columns, *target_options.share_columns(records)), view, plot_to)
+        set_level_shares(records)
+        columns = (*COLUMNS[:4], *target_options.share_columns(records), *(() if under else COLUMNS[4:]))
+        out.finish(document("postmark", records), columns, view, plot_to)
 
 
 def _refuse_contradictions(context: typer.Context, plain: Path | None, direct: bool) -> None:
-    """Raise typer.BadParameter for an option that would have no effect with --directory or --direct."""
+    """Raise typer.BadParameter for an option that would have no effect with --directory, --config or --direct."""
     if plain is not None:
         for flag in given_of(context, ONLY_WITH_REPLICAS):
-            raise typer.BadParameter(f"--directory uses no replicas and no mount: leave out {flag}")
+            raise typer.BadParameter(f"--directory uses no replicas and no mount of its own: leave out {flag}")
+    if given_of(context, ["config"]):
+        for flag in given_of(context, ["files", "transactions", "direct"]):
+            raise typer.BadParameter(f"--config gives the real PostMark its whole workload: leave out {flag}")
     if direct:
         for flag in given_of(context, ONLY_WITH_A_MOUNT):
             raise typer.BadParameter(f"--direct uses no mount: leave out {flag}")
@@ -178,11 +202,12 @@ def _through_fuse(
     from qunfs.bench.harness.targets import yardsticks
     from qunfs.bench.system import temporary_directory
     from qunfs.bench.workloads.postmark.comparison import NOCTO, in_turns
+    from qunfs.daemons.mount_options import parse_options, typed_options
     from qunfs.host.fuse_checks import require_fuse
 
     require_fuse()
     given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
-    options = f"attr_timeout={timeout},entry_timeout={timeout}"
+    options = f"attr_timeout={timeout},entry_timeout={timeout},{clusters.mount_options}".strip(",")
     if nocto:
         variants = variants_of(also if floor else (), f"{options},nocto", NOCTO)
     else:
@@ -193,16 +218,22 @@ def _through_fuse(
         beside = yardsticks(scratch, timeout) if floor else []
         records = in_turns(ours + beside + rivals, scratch, step=view.step, **given)
     for one in records:
-        one["kernel_timeout_s"] = timeout
+        one["kernel_timeout_s"] = (
+            timeout if one["b"] is None else typed_options(parse_options([options]))["attr_timeout"]
+        )
     return records
 
 
 def _in_directory(directory: Path, view: BenchmarkProgress, given: dict[str, Any]) -> dict[str, Any]:
     import tempfile
 
+    from qunfs.bench.harness.targets import by_stolen_time
     from qunfs.bench.workloads.postmark import mounted
+    from qunfs.host.mounts import filesystem_at
 
     given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
+    if any((filesystem_at(one) or "").startswith("fuse") for one in (directory.resolve() / "x").parents):
+        given["judge"] = by_stolen_time  # The mount and its servers would count as other programs.
     try:
         with tempfile.TemporaryDirectory(prefix="qunfs-postmark-", dir=directory) as made:
             one = mounted.on_directory(Path(made), Path(made), "directory", **given)

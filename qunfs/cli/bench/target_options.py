@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 DELAY_MS_MAX: Final = 1000
 OF_ASYNC: Final = ("of async durability", field("share_of_async", digits=2))
 _BASELINE_TITLES: Final = {
+    "first_level": "of first level",
     "async": OF_ASYNC[0],
     "local": "of local contents",
     "least_delay": "of least delay",
@@ -76,6 +77,7 @@ class Clusters:
     """Values of t, the number of tolerated faulty servers.  Each value gets its own cluster."""
     faults: Sequence[str] = ()
     """Names of the faults, such as "dead", under which each mount is measured."""
+    mount_options: str = ""
 
     def __post_init__(self) -> None:
         if not all(0 <= delay <= DELAY_MS_MAX for delay in self.delays_ms or ()):
@@ -122,7 +124,8 @@ def mounts(
 
     with contextlib.ExitStack() as stack:
         places = []
-        for system in map(stack.enter_context, clusters.systems(b, view)):
+        for starting in clusters.systems(b, view):
+            system = replace(stack.enter_context(starting), mount_options=clusters.mount_options)
             servers = stack.enter_context(observed(system))
             if clusters.faults:
                 places += under(FaultInjector(system, servers), clusters.faults, variants, with_waits=with_waits)

@@ -108,7 +108,7 @@ def work(
     """
     from qunfs.bench.harness.mounting import variants_of
     from qunfs.bench.harness.result_format import document
-    from qunfs.bench.harness.targets import name_of, yardsticks
+    from qunfs.bench.harness.targets import name_of, set_level_shares, yardsticks
     from qunfs.bench.system import interruptible, temporary_directory
     from qunfs.bench.workloads.work.everyday import EverydayJob
     from qunfs.bench.workloads.work.line import require_root
@@ -156,6 +156,7 @@ def work(
                     with target_options.mounts(clusters, b, variants, view, with_waits=True) as ours:
                         records += in_turns(job, ours + beside, repeat, attempts, view.step, view.progress)
         records = [{**one, "kernel_timeout_s": timeout} for one in records]
+        set_level_shares(records)
         rows = [{**row, "where": name_of(one)} for one in records for row in _rows(one)]
         own_columns = COLUMNS if not reading else _EVERYDAY_COLUMNS if steps else _READING_COLUMNS
         columns = (*own_columns, *target_options.share_columns(records))

@@ -189,3 +189,9 @@ def test_an_attacks_share_is_the_median_of_its_rounds():
     (one,) = joined([round_with(share) for share in (0.6, 0.25, 0.5)])
     assert (one["variant"], one["repeat"], one["goodput_share"], one["p99_share"]) == ("copies", 3, 0.5, None)
     assert [run["goodput_share"] for run in one["runs"]] == [0.6, 0.25, 0.5]
+
+
+@pytest.mark.parametrize(("cpu_us", "trips", "warnings"), [(13_000, 6, 1), (30_000, 93, 0), (400_000, 6, 0)])
+def test_a_command_that_only_logs_to_the_mount_gets_a_warning(cpu_us, trips, warnings):
+    one = measured("command", 0, "healthy", 2, seconds=0.5, client_cpu_us_per_op=cpu_us, round_trips_per_op=trips)
+    assert len(conclusions.warnings(table_of([one]))) == warnings

@@ -85,30 +85,30 @@ def measure(
     clients: Callable[[], Sequence[int]] = tuple,
     judge: Callable[[Figures], Figures] = dict,
     strike: FaultScope = contextlib.nullcontext,
+    settings: Sequence[str] = (),
 ) -> Figures:
     """Run PostMark in a directory, and return the record.
 
     ``made`` holds the record's configuration fields.  ``clients`` returns the pids of the processes that serve the
     directory.  ``judge`` may amend a run's results before they are checked for interference from other programs.
-    Raises LocalError if PostMark reports errors or wrong counts.
+    With a user's ``settings``, the counts and latencies are unknown.  Raises LocalError for errors or wrong counts.
     """
     files, transactions = size
-    expected = postmark_trace.counts(files, transactions)
+    expected = None if settings else postmark_trace.counts(files, transactions)
 
     def once(_number: int) -> Figures:
         os.sync()  # Flush earlier writes, so that their disk I/O does not fall into this run.
         meter = _TransactionPhaseMeter(servers or NoServers(), clients(), watch, strike)
         paced = transaction_latency.changes_of(directory) if "fault" in made else contextlib.nullcontext(list[int]())
         with meter.transactions, paced as times:
-            result = postmark.run(directory, scratch, files, transactions, meter)
-        check(result, expected)
-        return judge(
-            {**meter.figures(result, transaction_latency.latencies_ns(times, files, transactions)), **as_fields(result)}
-        )
+            result = postmark.run(directory, scratch, files, transactions, meter, settings)
+        check(result, expected or result.counts)
+        latencies_ns = transaction_latency.latencies_ns(times, files, transactions) if expected else []
+        return judge({**meter.figures(result, latencies_ns), **as_fields(result)})
 
     runs = repeated(once, repeat, attempts, tell)
     one = record({**made, "workload": "postmark", "operation": "transaction", "clients": 1, "processes": 1}, runs)
-    return {**one, "files": files, "transactions": transactions}
+    return {**one, "files": files, "transactions": transactions} | ({"config": "; ".join(settings)} if settings else {})
 
 
 def on_mount(system: System, servers: Servers, variant: str = "fuse", **given: Any) -> Figures:

@@ -12,7 +12,7 @@ import select
 import shutil
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
@@ -172,8 +172,9 @@ def run(
     files: int = FILES,
     transactions: int = TRANSACTIONS,
     on_progress: Callable[[Progress], None] | None = None,
+    settings: Sequence[str] = (),
 ) -> Result:
-    """Run PostMark once in ``directory``, with its configuration file in ``scratch``.
+    """Run PostMark once in ``directory``, with its configuration file in ``scratch`` and any further ``settings``.
 
     ``on_progress`` is called several times a second.  It may be slow, because PostMark keeps running meanwhile.
     PostMark is killed if the caller is interrupted.  Raises LocalError if PostMark is not installed or stops early.
@@ -183,8 +184,9 @@ def run(
     if max(files, transactions) > COUNT_MAX:
         raise LocalError(f"PostMark counts only up to {COUNT_MAX}; give fewer files or transactions")
     program = find_program()
-    configuration = scratch / "postmark.conf"
-    configuration.write_text(f"set number {files}\nset transactions {transactions}\nrun\nquit\n")
+    configuration = scratch.absolute() / "postmark.conf"
+    lines = (f"set number {files}", f"set transactions {transactions}", *settings, "run", "quit")
+    configuration.write_text("".join(f"{line}\n" for line in lines), "utf-8")
     transcript = PostmarkOutputParser(time.monotonic())
     child = subprocess.Popen(
         [program, str(configuration)],

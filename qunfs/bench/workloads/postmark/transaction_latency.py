@@ -30,15 +30,8 @@ def changes_of(directory: Path) -> Iterator[list[int]]:
 
     Raises LocalError if the directory cannot be watched.
     """
-    libc = ctypes.CDLL(None, use_errno=True)
     times: list[int] = []
-    with contextlib.ExitStack() as stack:
-        events = libc.inotify_init1(os.O_CLOEXEC)
-        if events >= 0:
-            stack.callback(os.close, events)
-        if events < 0 or libc.inotify_add_watch(events, os.fsencode(directory), _CREATED_OR_DELETED) < 0:
-            why = os.strerror(ctypes.get_errno())
-            raise LocalError(f"{directory} cannot be watched ({why}); raise the limits in /proc/sys/fs/inotify")
+    with watching([directory], _CREATED_OR_DELETED) as events, contextlib.ExitStack() as stack:
         stop = os.eventfd(0)
         stack.callback(os.close, stop)
         thread = threading.Thread(target=_record_events, args=(events, stop, times), name="pace", daemon=True)
@@ -46,6 +39,22 @@ def changes_of(directory: Path) -> Iterator[list[int]]:
         stack.callback(thread.join)
         stack.callback(os.eventfd_write, stop, 1)
         yield times
+
+
+@contextlib.contextmanager
+def watching(directories: Sequence[Path], mask: int) -> Iterator[int]:
+    """Yield an inotify descriptor that reports these events in the directories.  Raises LocalError."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    events = libc.inotify_init1(os.O_CLOEXEC)
+    try:
+        for directory in directories:
+            if events < 0 or libc.inotify_add_watch(events, os.fsencode(directory), mask) < 0:
+                why = os.strerror(ctypes.get_errno())
+                raise LocalError(f"{directory} cannot be watched ({why}); raise the limits in /proc/sys/fs/inotify")
+        yield events
+    finally:
+        if events >= 0:
+            os.close(events)
 
 
 def _record_events(events: int, stop: int, times: list[int]) -> None:

@@ -1,0 +1,84 @@
+"""Format results as CSV.  The headings are the names of the JSON fields, which include their units."""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from decimal import Decimal
+from typing import Any, Final
+
+from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, fault_of, significant
+from qunfs.bench.report import levels
+from qunfs.bench.report.levels import Figures
+
+_HEADINGS: Final = {
+    levels.POSTMARK: "postmark_transactions_per_s",
+    levels.LATENCY: "latency_ms",
+    levels.THROUGHPUT: "updates_per_s",
+}
+_NOT_TEXT: Final = re.compile(r"[\s=+@-]|[\d.,:/e%-]+$|(true|false)$", re.IGNORECASE)
+"""Matches text that a spreadsheet would take for a formula, a number, a date or a truth value."""
+
+
+def of_runs(documents: Sequence[Figures]) -> str:
+    """Return a row for each run.  A record that is in several documents counts once."""
+    records = {repr(one): (made, one) for made in documents for one in (*made.get("levels", ()), *made["results"])}
+    rows = []
+    for made, one in records.values():
+        for number, run in enumerate(one["runs"], 1):
+            row = {"workload": one["workload"], "round": number}
+            row |= _flattened({**one, **run})
+            silent = run.get("silent", ())
+            row |= _state({"fault": DEAD if silent else HEALTHY, "struck": silent} if one.get("cluster") else one)
+            for place, part in enumerate(run.get("parts", ()), 1):
+                figures = {name: part.get(name) for name in ("seconds", "latency_us")}
+                row |= _flattened(figures, f"{part.get('operation') or f'part{place}'}_")
+            rows.append(row | {name: made[name] for name in ("finished", "command")})
+    return _text(rows)
+
+
+def of_levels(documents: Sequence[Figures]) -> str:
+    """Return the table of fault levels, with a row for each level and state."""
+    tables = levels.tables(documents)
+    return _text([_row(one, level, fault) for one in tables for level in one.levels for fault in one.faults(level)])
+
+
+def _row(table: levels.FaultLevelTable, level: levels.Level, fault: str) -> Figures:
+    one = table.worst(level, fault)
+    row = {"level": level.name, "b": level.b, "t": level.t, "n": level.n, **_state(one)}
+    row |= {name: one.get(name) for name in ("durability", "contents", "delay_ms", "mount_options")}
+    measures = [measure for measure in table.measures if table.value(level, fault, measure)]
+    for measure in measures:
+        if measure is levels.COMMAND:
+            each = [run["seconds"] for run in one["runs"]]
+            row |= {"seconds": one["seconds"], "min_seconds": min(each), "max_seconds": max(each)}
+            row |= {"share_of_first": table.share(level, fault, measure), "run": one["run"]}
+        else:
+            row[_HEADINGS[measure]] = table.value(level, fault, measure)
+            row[f"{measure.name.lower()}_share_of_first"] = table.share(level, fault, measure)
+    waits = {"p99_ms": table.p99_ms(level, fault), "stall_ms": table.stall_ms(level, fault)}
+    return row | waits | {"disturbed": any(table.is_disturbed(level, fault, measure) for measure in measures)}
+
+
+def _state(one: Figures) -> dict[str, Any]:
+    fault, count = fault_of(one), len(one.get("struck", ()))
+    return {"fault": fault, "servers_down": count * (fault == DEAD), "servers_lying": count * (fault == LYING)}
+
+
+def _flattened(figures: Figures, prefix: str = "") -> Iterator[tuple[str, Any]]:
+    for name, value in figures.items():
+        if isinstance(value, Mapping):
+            yield from _flattened(value, f"{prefix}{name}_")
+        elif not isinstance(value, list | tuple):
+            yield prefix + name, value
+
+
+def _text(rows: Sequence[Figures]) -> str:
+    """Join the rows.  The csv module cannot both quote all text and write small numbers without an exponent."""
+    names = [*dict.fromkeys(name for row in rows for name, value in row.items() if value is not None)]
+    text = "".join(",".join(map(_cell, cells)) + "\n" for cells in (names, *(map(row.get, names) for row in rows)))
+    return text if text.isascii() else "\ufeff" + text  # Excel needs this mark to recognize UTF-8.
+
+
+def _cell(value: Any) -> str:
+    if isinstance(value, str):
+        return '"' + "'" * bool(_NOT_TEXT.match(value)) + value.replace('"', '""') + '"'
+    return "" if value is None else f"{Decimal(str(significant(value + 0))):f}"

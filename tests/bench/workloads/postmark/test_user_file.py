@@ -1,0 +1,39 @@
+"""Users' PostMark files, as people save them."""
+
+import json
+
+import pytest
+
+from qunfs.bench.workloads.postmark.user_file import read
+from qunfs.protocol.model.errors import LocalError
+from tests.support.commands import here
+from tests.support.programs import needs
+
+pytestmark = needs("postmark")
+
+SETTINGS = ["set number 30", "set transactions 40", "set buffering false", "set subdirectories 2"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])
+@pytest.mark.parametrize("end", ["\n", " \r\n", "\t# größer\n\n  "])
+@pytest.mark.parametrize("rest", [[], ["set report terse", "run out.txt", "set number 5", "quit", "run"]])
+def test_only_the_workload_is_taken(tmp_path, encoding, end, rest):
+    (path := tmp_path / "f").write_bytes(end.join(["set location /nowhere", *SETTINGS, *rest]).encode(encoding))
+    assert read(path) == (SETTINGS, (30, 40))
+
+
+@pytest.mark.parametrize("line", ["set numbr 5", "set number 0", "set buffering no", "load other", "run\nrun"])
+def test_a_wrong_line_is_named(tmp_path, line):
+    (path := tmp_path / "f").write_text(f"set seed 1\n{line}\nset read 9\n")
+    with pytest.raises(LocalError, match=f"line {1 + len(line.splitlines())}:"):
+        read(path)
+
+
+@pytest.mark.full
+def test_postmark_gets_the_settings_in_a_relative_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "m").mkdir()
+    (tmp_path / "f").write_text("\r\n".join([*SETTINGS, "set bias read 10", "set location /nowhere"]))
+    assert here("bench", "postmark", "--config", "f", "--directory", "m", "--attempts", 1, "--json", "out")[0] == 0
+    made = json.loads((tmp_path / "out").read_text())
+    assert (made["transactions"], made["read"], made["appended"]) == (40, 40, 0)
