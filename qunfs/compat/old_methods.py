@@ -176,3 +176,8 @@ def is_met(self: "AccessCheck", mode: int, uid: int, gid: int, who: Credentials)
 def explained(self: "AccessCheck", mode: int, uid: int, gid: int, who: Credentials) -> Credentials:
     """Return the credentials with the group that they need, for an object without an ACL."""
     return self.explained(mode, uid, gid, b"", who)
+
+
+def may_serve_reads(self: object, file: object, /) -> bool:
+    """Return whether the kernel may serve reads of a file from its page cache."""
+    return file in getattr(self, "watched", ())

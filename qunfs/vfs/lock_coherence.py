@@ -157,10 +157,8 @@ class FileLocks:
                 await self.pages.refresh(file)
 
     def _may_be_outdated(self, file: OpenFile) -> bool:
-        """Return whether the file is open and cached here, and another mount could change its contents."""
-        is_open = file.handles > 0 and not file.removed
-        is_cached = file.replicated is not None or self._files.kernel.may_serve_reads(file)
-        return is_open and is_cached and not self._files.write_back.lease_on(file.object)
+        """Return whether the file is open here, and another mount could change it, if only by emptying it."""
+        return file.handles > 0 and not file.removed and not self._files.write_back.lease_on(file.object)
 
     async def _refresh_changed(self, files: list[OpenFile]) -> None:
         """Query in one batch which files have changed, and refresh only those.

@@ -1,8 +1,10 @@
 """Every way to read and write gives on a mount what it gives on a local file system.  See ``io_comparison.py``."""
 
+import os
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -57,3 +59,17 @@ def test_on_linux_6_1(tmp_path, contents, options):
         with machine.replica():
             command = f"{PYTHON} -m {io_comparison.__name__} {tmp_path}/c /work {options} 1"
             assert "Traceback" not in guest.run(f"PYTHONPATH={packages} {command}", patience_s=1800)
+
+
+@pytest.mark.full
+def test_a_lock_shows_a_truncation_to_a_descriptor_that_only_writes(shared_cluster):
+    """The comparison reads its files, so the mount polls them, except on a machine that leaves them idle for long."""
+    with shared_cluster.mounted("nodeleg") as a, shared_cluster.mounted() as b:
+        path = Path(tempfile.mkdtemp(dir=a), "f")
+        with path.open("wb", buffering=0) as file, path.with_name("lock").open("w") as lock:
+            file.write(b"old data")
+            os.fsync(file.fileno())
+            (b / path.relative_to(a)).write_bytes(b"")
+            with io_comparison.locked([lock]):
+                os.pwrite(file.fileno(), b"new", 1)
+        assert path.read_bytes() == b"\0new"
