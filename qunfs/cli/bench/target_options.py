@@ -80,8 +80,7 @@ class Clusters:
     mount_options: str = ""
 
     def __post_init__(self) -> None:
-        if not all(0 <= delay <= DELAY_MS_MAX for delay in self.delays_ms or ()):
-            raise typer.BadParameter(f"--delay: give milliseconds from 0 to {DELAY_MS_MAX}")
+        check_delays(self.delays_ms or ())
 
     def systems(self, b: int, view: BenchmarkProgress) -> "list[contextlib.AbstractContextManager[System]]":
         """Return the clusters for fault level ``b``, as context managers that have not been entered yet."""
@@ -102,6 +101,12 @@ class Clusters:
             )
             for durability, contents, delay, t in dict.fromkeys(each)
         ]
+
+
+def check_delays(delays_ms: Sequence[float]) -> None:
+    """Raise typer.BadParameter for a --delay that is out of range."""
+    if not all(0 <= delay <= DELAY_MS_MAX for delay in delays_ms):
+        raise typer.BadParameter(f"--delay: give milliseconds from 0 to {DELAY_MS_MAX}")
 
 
 def check_options(variants: Mapping[str, str]) -> None:
