@@ -6,10 +6,12 @@
 import errno
 import stat
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Final
 
 import pyfuse3
 
+from qunfs.fuse_client.attribute_renewal import AttributeRenewal
 from qunfs.fuse_client.binding.attributes import entry_attributes, in_kernel, times_set_to_now
 from qunfs.fuse_client.binding.handlers import ContentChange, current
 from qunfs.fuse_client.callers import SUPERUSER, CredentialCache, owns_by_capability
@@ -37,6 +39,7 @@ class AttributeReader:
 
     def __init__(self, service: MetadataService, files: FileTable) -> None:
         self._service, self._files, self._inodes = service, files, files.inodes
+        self.renewal: Final = AttributeRenewal(service, files)
 
     async def get(self, inode: int, credentials: Credentials) -> tuple[fattr3, float]:
         """Return attributes that are no older than the attribute timeout, and the time at which they were requested."""
@@ -48,7 +51,8 @@ class AttributeReader:
     async def fetch(self, inode: int, credentials: Credentials) -> tuple[fattr3, float]:
         """Fetch attributes from the replicas.  Return them and the time at which they were requested."""
         file, asked = self._files.find(inode), self._inodes.now()
-        result = await self._service.getattr(credentials, inode)
+        self.renewal.used(inode)
+        result = await self.renewal.along_with(partial(self._service.getattr, credentials, inode), credentials)
         if file is not None and (self._files.outlives(file, result.status) or file.removed):
             return file.known, asked
         self._files.check_itself(result.status, inode)

@@ -42,6 +42,25 @@ async def test_a_walk_does_not_wait_for_names(site, autojump_clock):
     assert site.asked()["dir.readdir"] == 25
 
 
+@pytest.mark.parametrize(("files", "round_trip_s"), [(30, 0.6), pytest.param(300, 0.8, marks=pytest.mark.long)])
+async def test_a_slow_link_renews_a_listing_and_its_path_together(site, autojump_clock, files, round_trip_s):
+    site.core.round_trip_s = round_trip_s
+    top = await top_of(site, files)
+
+    async def stat_by_path(name):
+        await site.mount.getattr(ROOT, site.user)
+        return await site.stat((await site.stat(ROOT, b"t")).st_ino, name)
+
+    async def long_listing():
+        for name in await site.list(top):
+            await stat_by_path(name)
+
+    assert await site.waits(long_listing()) <= 8
+    await site.other.setattr(OWNER, (await stat_by_path(b"f0")).st_ino, sattr3(mode=0o600))
+    await trio.sleep(1.001 - round_trip_s)
+    assert stat.S_IMODE((await stat_by_path(b"f0")).st_mode) == 0o600
+
+
 async def test_one_listing_fetches_nothing_ahead(site, autojump_clock):
     top = await top_of(site, 2, (3,))
     await site.list(top)
