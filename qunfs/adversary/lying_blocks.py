@@ -6,6 +6,7 @@ lying one exits.
 
 import argparse
 import contextlib
+import math
 import os
 import signal
 import subprocess
@@ -18,11 +19,13 @@ from typing import Final
 
 from qunfs.block_server import process
 from qunfs.block_server.request_handler import Answer, RequestHandler
+from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks.messages import GET, PUT, Request, SpaceNotice, Status
 from qunfs.cluster import Client, Cluster, load
 from qunfs.host import processes
+from qunfs.net.connection import Connection
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem
 
@@ -33,7 +36,10 @@ KINDS: Final = {
     "silent": "never answers",
     "slow": "takes a tenth of a second for each request",
     "full": "claims that its disk is full",
+    "near": "answers queries at once, so that it seems near, but takes a tenth of a second for each block",
+    "trickle": "sends its replies over TCP at 32 KiB a second",
 }
+_TRICKLE_BYTES_PER_S: Final = 32 << 10
 _APPENDING: Final = os.O_WRONLY | os.O_APPEND
 """Flags for appending without O_CREAT, so that the ``--while`` file is not recreated just after its removal."""
 
@@ -51,14 +57,14 @@ class Liar(RequestHandler):
 
     def answer(self, client: Client, request: Request) -> Answer | None:
         """Return the possibly false reply to a request, or None to send nothing."""
-        if not self._is_lying():
+        if not self.is_lying():
             return super().answer(client, request)
         if self._cue is not None and request.kind in (PUT, GET):
             with contextlib.suppress(FileNotFoundError), open(os.open(self._cue, _APPENDING), "wb") as tally:
                 tally.write(b".")
         if self._kind == "silent":
             return None
-        if self._kind == "slow":
+        if self._kind == "slow" or (self._kind == "near" and request.kind in (PUT, GET)):
             time.sleep(0.1)
         if request.kind == PUT and self._kind in ("none", "full"):
             return Status.OK if self._kind == "none" else Status.FULL, b""
@@ -67,9 +73,10 @@ class Liar(RequestHandler):
 
     def left(self, client: Client, disk_bytes: int) -> SpaceNotice:
         """Return the free space to report, as if the disk were full while lying as ``full``."""
-        return super().left(client, 0 if self._kind == "full" and self._is_lying() else disk_bytes)
+        return super().left(client, 0 if self._kind == "full" and self.is_lying() else disk_bytes)
 
-    def _is_lying(self) -> bool:
+    def is_lying(self) -> bool:
+        """Return whether the server misbehaves at present."""
         return self._cue is None or self._cue.exists()
 
     def _served(self, honest: Answer) -> Answer:
@@ -82,6 +89,14 @@ class Liar(RequestHandler):
             case "none":
                 return Status.MISSING, b""
         return honest
+
+
+class _TricklingService(BlockService):
+    def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
+        assert isinstance(self._answerer, Liar)
+        for connection, _ in batch:
+            connection.limit_rate(_TRICKLE_BYTES_PER_S if self._answerer.is_lying() else math.inf)
+        super().on_frames(batch)
 
 
 @contextlib.contextmanager
@@ -121,7 +136,8 @@ def main() -> int:
     if (honest := block_pid(cluster, given.server)) is not None:
         processes.send_signal(honest, signal.SIGKILL)
         processes.wait_gone([honest], processes.STOP_SECONDS_MAX)
-    return process.run(cluster, given.server, False, partial(Liar, given.kind, cue=given.cue))
+    service = _TricklingService if given.kind == "trickle" else BlockService
+    return process.run(cluster, given.server, False, partial(Liar, given.kind, cue=given.cue), make_service=service)
 
 
 if __name__ == "__main__":

@@ -31,6 +31,7 @@ def run(
     durable: bool,
     make_answerer: MakeAnswerer = RequestHandler,
     line: socket.socket | None = None,
+    make_service: type[BlockService] = BlockService,
 ) -> int:
     """Serve until killed, or return the exit code of a failure."""
     directory = cluster.blocks_directory(server)
@@ -38,7 +39,7 @@ def run(
         _lock(directory)
         store = _open(cluster, server, durable)
         fingerprint = _fingerprint(directory)  # Later, the path may lead to another disk.
-        service = BlockService(cluster, server, make_answerer(store, cluster.quorums))
+        service = make_service(cluster, server, make_answerer(store, cluster.quorums))
         service.listen()
         if line is not None:
             service.reactor.add_reader(line.fileno(), lambda: metrics_channel.answer(line, service.figures))

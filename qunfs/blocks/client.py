@@ -11,6 +11,7 @@ from typing import Any
 import trio
 
 from qunfs.blocks import messages
+from qunfs.blocks._pacing import Pacer
 from qunfs.blocks.dispatcher import FEW, Dispatcher
 from qunfs.blocks.messages import (
     GET,
@@ -55,6 +56,7 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         super().__init__(cluster, cluster.client(name), Dispatcher(cluster.quorums), cluster.n)
         self._reactor.network = messages.CLIENT_NETWORK
         self._reactor.frame_bytes_max = messages.LIMITS.frame_bytes_max
+        self._pacers: dict[Connection, Pacer] = {}
 
     async def put(
         self, blocks: Mapping[bytes, bytes], /, draw: Overdraft = Overdraft.NOTHING, *, priority: bool = False
@@ -119,6 +121,10 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
     def statistics(self) -> dict[str, int]:
         """Return the request and traffic counters since the client started."""
         return {**self._client.counters, "block_wire_bytes": self._wire_bytes()}
+
+    def excused_s(self, server: int) -> float:
+        """Return the total time for which a server's transfers have waited for this client's own link."""
+        return self._client.excused_s[server]
 
     def findings(self) -> list[Finding]:
         """Return the evidence of misbehaviour against servers, ordered by server."""
@@ -268,16 +274,29 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
                 connection.send_now(*request)
         super()._after_activity()
 
+    def _let_time_pass(self) -> None:
+        """Before each tick, report the progress of the TCP connections and adjust their rates."""
+        if self._pacers and self._client.next_tick() <= (now := time.monotonic()):
+            for connection, pacer in self._pacers.items():
+                server, sending = connection.peer.index, connection.sending()
+                self._client.carried(server, connection.bytes_in + sending.acknowledged)
+                connection.limit_rate(pacer.limit(sending, self._client.idle_round_trip_s(server), now))
+        super()._let_time_pass()
+
     def on_connected(self, connection: Connection) -> None:
         """Size the socket buffers of a new connection, and start using it."""
         connection.widen(messages.SOCKET_BYTES)
         connection.limit_unsent(SEALED_BYTES_MAX // 2)  # A small request cannot overtake what the kernel has queued.
+        if not connection.local:
+            self._pacers[connection] = Pacer()
+            self._client.carried(connection.peer.index, 0)
         super().on_connected(connection)
 
     def on_closed(self, connection: Connection, reason: str) -> None:
         """Handle a closed connection.  Expect a remote server to return, since the outage may be brief."""
         if not connection.local:
             self._client.await_return(connection.peer.index, time.monotonic())
+        self._pacers.pop(connection, None)
         super().on_closed(connection, reason)
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:

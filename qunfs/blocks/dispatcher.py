@@ -9,10 +9,10 @@ import errno
 import math
 from collections import Counter
 from dataclasses import dataclass
-from statistics import median_low
 from typing import Any, Final
 
 from qunfs.blocks import messages, placing
+from qunfs.blocks._timing import Timing
 from qunfs.blocks.messages import GET, KINDS, MORE, NOTICE, PUT, QUESTION, SpaceNotice, Status, Usage, Verb
 from qunfs.blocks.names import name_of
 from qunfs.blocks.request_queue import BlockJob, RequestQueue
@@ -25,10 +25,15 @@ TICK_S: Final = 0.05
 FEW: Final = 4
 """Operations of at most this many blocks are urgent: they overtake larger ones."""
 _USAGE_EVERY_S: Final = 5.0
+_PING_EVERY_S: Final = 0.5
+_SLOWER_MAX: Final = 4
+"""A server lags once it takes this many times as long as is usual."""
+_COMMON_WAIT_MAX_S: Final = 2.5
+"""Limit on what an unanswered request counts for, so that timeouts still expire if many servers hang."""
 _MISSES_MAX: Final = 8
 """Number of consecutive missing blocks at which a server becomes a suspect."""
 _DIRECT_S: Final = 15.0
-"""Timeout for a request to one specific server, for which there is no failover."""
+"""Lag after which a request to one specific server fails, for which there is no failover."""
 _FAILURE_DELAY_S: Final = 30.0
 """How long a failure is deferred for a server that is still replying, but only to older requests."""
 
@@ -60,7 +65,14 @@ class Dispatcher:
         self._quorums, self._copies = quorums, placing.copies(quorums)
         self._lanes = [[RequestQueue(server, kind) for server in range(quorums.n)] for kind in KINDS]
         self._busy: dict[RequestQueue, None] = {}
-        self._allowed_s = [0.0 for _ in KINDS]
+        self._timing = Timing(quorums)
+        self._carried: dict[int, int] = {}
+        """Map from each server on another machine to the bytes that its connection has carried."""
+        self._carried_total = 0
+        self.excused_s: Final = [0.0] * quorums.n
+        """For each server, the total time for which its transfers have waited for this client's link."""
+        self._gets: dict[bytes, BlockJob] = {}
+        """Map from a block's name to the GET that others of the same block follow."""
         self._up: set[int] = set()
         self._awaited: dict[int, float] = {}
         """Map from each disconnected server to the time until which jobs meant only for it wait for it to reconnect."""
@@ -69,18 +81,20 @@ class Dispatcher:
         self._operations: dict[int, _Operation] = {}
         self._completions: list[Completion] = []
         self._ticket = 0
-        self._now = self._ticked = self._usage_due = 0.0
+        self._now = self._ticked = self._pinged = 0.0
 
     # ---- Interface for the driver
 
     def submit(self, jobs: list[BlockJob], now: float) -> int:
         """Begin an operation of at least one job, and return its ticket."""
         self._advance_clock(now)
+        if self._carried and not self._operations:
+            self._ping(_PING_EVERY_S)
         self._ticket += 1
         self._operations[self._ticket] = _Operation(jobs, len(jobs), now)
         for job in jobs:
             job.ticket, job.began = self._ticket, now
-            self._advance(job, urgent=len(jobs) <= FEW)
+            self._start(job, urgent=len(jobs) <= FEW)
         return self._ticket
 
     def successor(self, quorums: QuorumSystem) -> "Dispatcher":
@@ -94,8 +108,20 @@ class Dispatcher:
     def cancel(self, ticket: int, _now: float, /) -> None:
         """Abandon an operation, and withdraw its unsent requests."""
         operation = self._operations.pop(ticket, None)
-        for job in operation.jobs if operation else ():
-            self._drop(job)
+        for job in reversed(operation.jobs) if operation else ():
+            if self._gets.get(job.name) is job:
+                del self._gets[job.name]
+            if not job.over:
+                self._drop(job)
+
+    def carried(self, server: int, count: int) -> None:
+        """Record how many bytes a connection to another machine has delivered so far, in both directions."""
+        self._carried_total += max(0, count - self._carried.get(server, 0))
+        self._carried[server] = count
+
+    def idle_round_trip_s(self, server: int) -> float:
+        """Return a server's latest round trip while no blocks were on their way."""
+        return self._timing.idle_round_trip_s(server)
 
     def next_request(self, server: int) -> tuple[bytes, bytes] | None:
         """Return the header and body of the next frame for a server, if any, and count it as sent."""
@@ -103,6 +129,8 @@ class Dispatcher:
             lane = self._lanes[kind][server]
             if lane.can_send():
                 job = lane.take()
+                if len(lane.sent) == 1 and not job.direct and self._carried:
+                    lane.timed = job, len(job.body), self._now
                 self.counters["block_requests"] += 1
                 detail = job.verb | (MORE if kind == PUT and lane.can_send() else 0)
                 return bytes((kind, detail)) + job.name, job.body
@@ -164,7 +192,9 @@ class Dispatcher:
         if not lane.sent:
             raise MalformedMessage("a reply without a request")
         status, result = self._checked_untrusted(server, lane.sent[0], status, body)
-        job = lane.answered(self._allowed_s[kind])
+        job = lane.answered(lane.allowed_s)
+        if self._carried:
+            self._time_reply(lane, job, status, len(body))
         if lane.unsent:
             self.sending.add(server)
         if job.over:
@@ -182,22 +212,19 @@ class Dispatcher:
         """Run the timers: fail over from late servers, and periodically request each server's usage."""
         self._advance_clock(now)
         self._ticked = now
-        self._allowed_s = [0.001 + 4 * median_low(lane.pace_s for lane in lanes) for lanes in self._lanes]
         self._busy = {lane: None for lane in self._busy if lane.sent or lane.unsent}
+        self._allow_for_link()
         self._silent = {lane for lane in self._silent if lane.is_silent()}
         for lane in list(self._busy):
             self._check_lane(lane)
         for server in [server for server, until in self._awaited.items() if until <= now]:
             self.await_no_more(server)
-        if now >= self._usage_due:
-            self._usage_due = now + _USAGE_EVERY_S
-            for server in self._up:
-                self._ask_usage(server)
+        self._ping(_USAGE_EVERY_S)
 
     def next_tick(self) -> float:
         """Return the time at which :meth:`tick` is next due."""
         is_idle = not self._operations and self._busy.keys() <= self._silent
-        return self._usage_due if is_idle else self._ticked + TICK_S
+        return self._pinged + _USAGE_EVERY_S if is_idle else self._ticked + TICK_S
 
     def overdue(self, since: float, /) -> list[float]:
         """Return the start times of the unfinished operations that began at or before ``since``."""
@@ -210,6 +237,21 @@ class Dispatcher:
 
     # ---- Jobs
 
+    def _start(self, job: BlockJob, urgent: bool) -> None:
+        """Dispatch a job, unless it is a GET of a block that an unfinished operation awaits or has received."""
+        first = self._gets.setdefault(job.name, job) if job.kind == GET and not job.direct else job
+        job.follows = first is not job
+        if not job.follows:
+            self._advance(job, urgent)
+        elif first.over:
+            job.result = first.result
+            self._end(job)
+        else:
+            first.followers.append(job)
+            for lane in self._lanes[GET]:
+                if first in lane.unsent:
+                    lane.add(first, urgent=urgent)
+
     def _advance_all(self) -> None:
         for operation in list(self._operations.values()):
             for job in operation.jobs:
@@ -217,7 +259,7 @@ class Dispatcher:
 
     def _advance(self, job: BlockJob, urgent: bool = False) -> None:
         """Finish a job if enough servers have succeeded.  Otherwise queue it for more servers or fail it, as needed."""
-        if job.over:
+        if job.over or job.follows:
             return
         lacking = (self._copies if job.kind == PUT and not job.direct else 1) - len(job.taken)
         if not lacking:
@@ -248,7 +290,8 @@ class Dispatcher:
         """Return the connected servers that have not yet been tried for a job, best first."""
         lanes, now, is_proven = self._lanes[job.kind], self._now, self.evidence.is_proven
         unasked = self._up.difference(job.pending, job.taken, job.refusals)
-        servers = [server for server in job.order if server in unasked]
+        order = self._timing.ordered(job.kind, job.order) if self._carried and not job.direct else job.order
+        servers = [server for server in order if server in unasked]
         return sorted(servers, key=lambda s: (is_proven(s), lanes[s].stalled, now < lanes[s].avoided_until))
 
     def _enqueue(self, job: BlockJob, lane: RequestQueue, urgent: bool) -> None:
@@ -283,6 +326,7 @@ class Dispatcher:
     def _settle_direct(self, job: BlockJob) -> None:
         """End a single-server job if the server has refused it, stayed disconnected or timed out."""
         (server,) = job.order
+        lane = self._lanes[job.kind][server]
         if not job.pending:
             job.awaited_until = min(job.awaited_until, self._awaited.get(server, self._now))
         is_gone = not job.pending and job.awaited_until <= self._now
@@ -290,7 +334,7 @@ class Dispatcher:
             self._end(job)
         elif job.refusals:
             self._fail(job, placing.error_of(job.refusals[server]))
-        elif is_gone or self._lanes[job.kind][server].quiet_s > _DIRECT_S:
+        elif is_gone or lane.lag_s(lane.allowed_s) > _DIRECT_S:
             self._fail(job, OSError(errno.EHOSTUNREACH, f"block server {server} does not answer: see its log"))
 
     def _end(self, job: BlockJob) -> None:
@@ -299,7 +343,7 @@ class Dispatcher:
         if operation is not None:
             operation.left -= 1
             if not operation.left:
-                del self._operations[job.ticket]
+                self.cancel(job.ticket, self._now)
                 self._completions.append(Completion(job.ticket, [one.result for one in operation.jobs], None))
 
     def _fail(self, job: BlockJob, error: OSError) -> None:
@@ -313,12 +357,24 @@ class Dispatcher:
             job.body = b""  # Free the block, because a silent server's queue keeps the job alive.
         for server in job.pending:
             self._lanes[job.kind][server].withdraw(job)
+        while job.followers:
+            if not (follower := job.followers.pop()).over:
+                self._start(follower, urgent=True)
+
+    def _ping(self, every_s: float) -> None:
+        """Request every server's usage, unless that was done within ``every_s``."""
+        if self._now >= self._pinged + every_s:
+            self._pinged = self._now
+            for server in self._up:
+                self._ask_usage(server)
 
     def _ask_usage(self, server: int) -> None:
         lane = self._lanes[QUESTION][server]
         if not lane.sent and not lane.unsent:
+            if server in self._carried:
+                self._timing.pinged(server, not self._operations, self._now)
             question = messages.pack_question(time_ns=messages.WATCH)
-            self._advance(BlockJob(QUESTION, b"", question, [server], Verb.USAGE, direct=True))
+            self._advance(BlockJob(QUESTION, b"", question, [server], Verb.USAGE, direct=True, began=self._now))
 
     # ---- Servers
 
@@ -375,13 +431,46 @@ class Dispatcher:
             if lane.sent or lane.unsent:
                 lane.quiet_s += passed
 
+    def _time_reply(self, lane: RequestQueue, job: BlockJob, status: int, size: int) -> None:
+        server, questions = lane.server, self._lanes[QUESTION][lane.server]
+        if not job.ticket and self._timing.echoed(server, self._now):
+            self._ask_usage(server)
+        if lane.timed and lane.timed[0] is job:
+            (_, sent, began), lane.timed = lane.timed, None
+            if status == Status.OK:
+                self._timing.transferred(server, job.kind, sent or size, self._now - began, self._now)
+        if questions.sent and job.began <= questions.sent[0].began:  # A query cannot overtake earlier blocks.
+            questions.excused_s = questions.quiet_s
+
+    def _allow_for_link(self) -> None:
+        """Work out how much of each queue's wait is not its server's fault."""
+        timing, share_min = self._timing, 1 / (_SLOWER_MAX * self._quorums.n)
+        # A ping behind blocks on its own connection says nothing about the wait for a first byte on another.
+        idle = self._up - {lane.server for lane in self._busy if lane.kind != QUESTION}
+        first_byte_s = 0.001 + min(timing.queueing_s(idle, self._now), _COMMON_WAIT_MAX_S)
+        for lanes in self._lanes:
+            usual_s = timing.usual(
+                max(lane.pace_s, min(max(lane.quiet_s, timing.distances_s[lane.server]), _COMMON_WAIT_MAX_S))
+                for lane in lanes
+            )
+            for lane in lanes:
+                lane.allowed_s = first_byte_s + _SLOWER_MAX * usual_s
+        queueing_s = min(timing.queueing_s(self._up, self._now), _COMMON_WAIT_MAX_S)
+        for lane in [lane for lane in self._busy if lane.server in self._carried and lane not in self._silent]:
+            more_s = lane.excuse(self._carried[lane.server], self._carried_total, share_min, queueing_s)
+            if lane.kind != QUESTION:
+                self.excused_s[lane.server] += more_s
+                if lane.quiet_s >= TICK_S and self._operations:  # Pings load the link, so hurry only before a failover.
+                    is_close = not lane.stalled and lane.is_late(lane.allowed_s - 3 * TICK_S)
+                    self._ping(TICK_S if is_close else _PING_EVERY_S)
+
     def _check_lane(self, lane: RequestQueue) -> None:
         """Fail over the jobs of a queue whose server has become late or silent."""
         if lane.is_silent():
             if lane not in self._silent:
                 self._silent.add(lane)
                 self.evidence.note(lane.server, Ground.SILENT, self.wall_ns)
-        elif lane.stalled or not lane.is_late(self._allowed_s[lane.kind]):
+        elif lane.stalled or not lane.is_late(lane.allowed_s):
             return
         if not lane.stalled:
             lane.stalled = True

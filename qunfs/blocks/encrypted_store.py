@@ -16,7 +16,10 @@ from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.protocol_numbers import FIRST
 
 _SHARED_FETCH_WAIT_S: Final = 1.0
-"""How long a task waits for another task's fetch.  It then fetches the block itself, since only that can be aborted."""
+"""How long a task waits for another task's fetch.  It then asks for the block itself, so that it can be aborted.
+
+The dispatcher lets both requests share one transfer.
+"""
 _FETCHING_MAX: Final = 64
 """Number of blocks in flight at which prefetching stops, because they would evict each other from the cache."""
 _STACKS_MAX: Final = 32

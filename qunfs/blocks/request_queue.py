@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from qunfs.blocks.messages import GET, PUT, QUESTION
+from qunfs.blocks.names import SEALED_BYTES_MAX
 
 WINDOW: Final = {PUT: 64, GET: 32, QUESTION: 4}
 """Maximum number of requests in flight to one server, by kind."""
@@ -16,6 +17,8 @@ OVERTAKES_MAX: Final = 8
 """Number of urgent jobs that may be sent in a row ahead of an older job."""
 _AVOIDED_FIRST_S: Final = 2.0
 _AVOIDED_MAX_S: Final = 120.0
+_QUEUED_BYTES: Final = 4096
+"""A full link's buffer holds at least a few packets, so the link carries this much within its queueing delay."""
 
 
 @dataclass(eq=False, slots=True)
@@ -46,6 +49,9 @@ class BlockJob:
     """The ``Overdraft`` (right to reserved disk space) with which to retry this PUT if the servers refuse it."""
     has_priority: bool = False
     """True to queue the job ahead of all unsent jobs, because other clients may be waiting for it."""
+    followers: list["BlockJob"] = field(default_factory=list)
+    """Later GETs of the same block, which share this one's result."""
+    follows: bool = False
 
 
 class RequestQueue:
@@ -65,7 +71,15 @@ class RequestQueue:
         self.quiet_s = 0.0
         """Seconds for which requests have been waiting without any reply."""
         self.pace_s = 0.0
-        """Moving average of the wait for each reply."""
+        """Moving average of the wait for each reply.  It rises fast, because small blocks say little about a link."""
+        self.allowed_s = 0.0
+        """The wait for a reply that is normal at present, judging by the other servers."""
+        self.excused_s = 0.0
+        """The part of ``quiet_s`` that the link has caused."""
+        self._carried: tuple[int, int] | None = None
+        """The byte counts of this connection and of all connections at the first tick of the present wait."""
+        self.timed: tuple[BlockJob, int, float] | None = None
+        """The latest job that was sent with no other ahead of it, the size of its body, and when it was sent."""
         self.stalled = False
         """True if the server was found to be late and has not replied since."""
         self.avoided_until = 0.0
@@ -106,18 +120,38 @@ class RequestQueue:
 
     def answered(self, allowed_s: float) -> BlockJob:
         """Record a reply's timing, and pop the job that it answers.  A wait beyond ``allowed_s`` counts as lag."""
-        self._behind_s = 0.0 if self.stalled else max(0.0, self._behind_s + self.quiet_s - allowed_s)
-        self.pace_s += (self.quiet_s - self.pace_s) / 16
-        self.quiet_s, self.stalled = 0.0, False
+        self._behind_s = 0.0 if self.stalled else max(0.0, self._behind_s + self.lag_s(allowed_s))
+        self.pace_s += (self.quiet_s - self.pace_s) / (2 if self.quiet_s > self.pace_s else 16)
+        self._end_wait()
         return self.sent.popleft()
+
+    def _end_wait(self) -> None:
+        self.quiet_s, self.excused_s, self._carried, self.stalled = 0.0, 0.0, None, False
+
+    def excuse(self, own: int, total: int, share_min: float, queueing_s: float) -> float:
+        """Excuse the time that a full link needed for the bytes of the present wait, and return the increase.
+
+        ``own`` and ``total`` count the bytes of this connection and of all.  A server that trickles either leaves the
+        link idle, so that there is no queueing, or has less than ``share_min`` of the bytes.
+        """
+        before, self._carried = self.excused_s, self._carried or (own, total)
+        own, total = own - self._carried[0], total - self._carried[1]
+        needed_s = min(own, SEALED_BYTES_MAX) / _QUEUED_BYTES * queueing_s
+        earned_s = self.quiet_s * own / max(1, total) / share_min
+        self.excused_s = max(before, min(self.quiet_s, needed_s, earned_s))
+        return self.excused_s - before
+
+    def lag_s(self, allowed_s: float) -> float:
+        """Return the part of the present wait that is the server's fault.  All time limits apply to this."""
+        return self.quiet_s - self.excused_s - allowed_s
 
     def is_late(self, allowed_s: float) -> bool:
         """Return whether the server lags so much that its jobs should fail over to other servers."""
-        return self._behind_s + self.quiet_s - allowed_s > PATIENCE_S[self.kind]
+        return self._behind_s + self.lag_s(allowed_s) > PATIENCE_S[self.kind]
 
     def is_silent(self) -> bool:
         """Return whether the server has been quiet for so long that no reply is expected."""
-        return self.quiet_s > SILENT_S
+        return self.lag_s(self.allowed_s) > SILENT_S
 
     def avoid(self, now: float) -> None:
         """Prefer other servers for a while, with exponential backoff if the server was avoided recently."""
@@ -131,4 +165,5 @@ class RequestQueue:
         self.sent.clear()
         self.unsent.clear()
         self._urgent.clear()
-        self.quiet_s, self._behind_s, self.stalled = 0.0, 0.0, False
+        self._behind_s, self.timed = 0.0, None
+        self._end_wait()

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 from qunfs.net.frames import FrameDecoder, frame_header
 from qunfs.net.limits import NetworkLimits
-from qunfs.net.tcp import CUT, is_cut
+from qunfs.net.tcp import CUT, Sending, is_cut, limit_rate, sending
 from qunfs.net.tls import Peer, TlsChannel
 from qunfs.net.version_negotiation import PeerVersions
 from qunfs.protocol.model.errors import MalformedMessage
@@ -181,6 +181,14 @@ class Connection:
         """Make a TCP socket accept no more data while this much waits in the kernel.  Data in flight does not count."""
         if not (self.local or self.closed):
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, unsent_bytes)
+
+    def sending(self) -> Sending:
+        """Return the state of a TCP socket's output."""
+        return sending(self._socket)
+
+    def limit_rate(self, bytes_per_s: float) -> None:
+        """Limit the rate at which a TCP socket sends.  Infinity lifts the limit."""
+        limit_rate(self._socket, bytes_per_s)
 
     def flush(self) -> None:
         """Encrypt the queued frames, unless the peer is local, and send as much as the socket accepts."""

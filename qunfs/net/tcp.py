@@ -10,7 +10,7 @@ Acknowledgements come from the peer's kernel, so a process that is slow or brief
 import contextlib
 import socket
 import struct
-from typing import Final
+from typing import Final, NamedTuple
 
 CUT: Final = "no answer to its packets"
 """The close reason for a connection that is aborted because of an outage."""
@@ -35,6 +35,9 @@ _OPTIONS: Final = (
 
 _INFO: Final = struct.Struct("xxBBB")
 """Three fields at the start of ``struct tcp_info``: tcpi_retransmits, tcpi_probes and tcpi_backoff."""
+_SENDING: Final = struct.Struct("=16xI4xIII32xI48xQ64xI")
+"""More of its fields: snd_mss, unacked, sacked, lost, rtt, bytes_acked and delivered."""
+_SO_MAX_PACING_RATE: Final = 47
 _NO_LINGERING: Final = struct.pack("ii", 1, 0)
 
 
@@ -42,6 +45,32 @@ def set_up(sock: socket.socket) -> None:
     """Apply the no-delay, keep-alive and timeout options to a TCP socket."""
     for level, option, value in _OPTIONS:
         sock.setsockopt(level, option, value)
+
+
+class Sending(NamedTuple):
+    """The state of a socket's output.  Amounts are bytes."""
+
+    acknowledged: int
+    delivered: int
+    """Like ``acknowledged``, but in whole packets, and including those behind a lost one."""
+    in_flight: int
+    """What is on its way, except for one packet, whose acknowledgement the peer may be delaying."""
+    round_trip_s: float
+
+
+def sending(sock: socket.socket) -> Sending:
+    """Return the state of a socket's output, or zeros if the kernel does not report it."""
+    with contextlib.suppress(OSError, struct.error):
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _SENDING.size)
+        mss, unacked, sacked, lost, rtt_us, acknowledged, delivered = _SENDING.unpack(info)
+        return Sending(acknowledged, delivered * mss, max(0, unacked - sacked - lost - 1) * mss, rtt_us / 1e6)
+    return Sending(0, 0, 0, 0.0)
+
+
+def limit_rate(sock: socket.socket, bytes_per_s: float) -> None:
+    """Limit the rate at which a socket sends, if the kernel can.  Infinity lifts the limit."""
+    with contextlib.suppress(OSError):
+        sock.setsockopt(socket.SOL_SOCKET, _SO_MAX_PACING_RATE, int(bytes_per_s) if bytes_per_s < 2**31 else -1)
 
 
 def is_cut(sock: socket.socket) -> bool:

@@ -91,6 +91,17 @@ class BlockServerGroup:
         self._take_back(began)
         busy = {server: trio.CancelScope() for server in range(self.quorums.n) if server not in self.excluded}
         waited_s = dict.fromkeys(busy, 0.0)
+        excused_s = {server: self._excused_s(server) for server in busy}
+
+        def clock(server: int) -> float:
+            """Return the time, without what the server has spent in this step on waiting for this client's link."""
+            return trio.current_time() - (self._excused_s(server) - excused_s[server])
+
+        async def time_out(server: int, scope: trio.CancelScope) -> None:
+            deadline = due + self._patience_s(server)
+            while (left_s := deadline - clock(server)) > 0:  # noqa: ASYNC110 - there is no event
+                await trio.sleep(max(left_s, _POLL_S / 100))
+            scope.cancel()
 
         async def attempt(server: int) -> None:
             while True:
@@ -113,12 +124,14 @@ class BlockServerGroup:
             del busy[server]
             now = trio.current_time()
             in_time = min(due, began + _SLOWER_MAX * (now - began) + _ROUND_TRIP_S + allowed_s)
-            lag_s = max(now - in_time, waited_s[server] or -math.inf)
+            lag_s = max(clock(server) - in_time, waited_s[server] or -math.inf)
             self._behind_s[server] = max(0.0, self._behind_s[server] + lag_s)
             if len(busy) <= self._spare():
                 due = in_time
                 for other, scope in busy.items():
-                    scope.deadline = due + self._patience_s(other)
+                    nursery.start_soon(time_out, other, scope)
+            if not busy:
+                nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:
             for server in busy:
@@ -158,6 +171,9 @@ class BlockServerGroup:
     def is_disconnected(self, server: int) -> bool:
         """Return whether there is no connection to a server at present."""
         return server in self.blocks.unreached()
+
+    def _excused_s(self, server: int) -> float:
+        return self.blocks.excused_s(server) if self._short_timeout_s is None else 0.0
 
     def _patience_s(self, server: int) -> float:
         usual_s = min(PATIENCE_S + _EARNED * (trio.current_time() - self._began), 10 * PATIENCE_S)

@@ -184,6 +184,19 @@ async def test_a_liar_is_named(directory, kind, ground):
             assert {finding.server for finding in client.findings() if finding.proof} <= {4}
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["near", "trickle"])
+async def test_a_liar_that_delays_blocks_is_passed_over(directory, kind, monkeypatch):
+    monkeypatch.setenv("QUNFS_TCP", "1")
+    blocks = blocks_of(kind, 100, 200_000)
+    with lying(cluster.load(directory), 4, kind):
+        async with client_of(directory) as client:
+            await client.put(blocks)
+            while not client.statistics()["block_servers_late"]:
+                assert await client.get(list(blocks)) == list(blocks.values())
+            assert await client.get(list(blocks)) == list(blocks.values())
+
+
 async def test_who_waits_is_told_why_and_can_be_given_up(tmp_path):
     client = BlockClient(cluster.create(tmp_path, b=0, clients=1, contents="replicated"))
 

@@ -18,6 +18,8 @@ WAITS = "waits"
 
 
 class SimulatedDispatch:
+    limit_s = 60
+
     def __init__(self, seed=0, b=1, t=1):
         self.rng, self.quorums = random.Random(seed), threshold(b, t)
         self.client, self.now, self.servers = Dispatcher(self.quorums), 1000.0, range(self.quorums.n)
@@ -35,7 +37,7 @@ class SimulatedDispatch:
         return self.run([BlockJob(GET, name, b"", preference(name, self.quorums.n)) for name in names])
 
     def run(self, jobs):
-        ticket, end = self.client.submit(jobs, self.now), self.now + 60
+        ticket, end = self.client.submit(jobs, self.now), self.now + self.limit_s
         while not (done := self.client.take_output()[1]):
             if self.now > end:
                 self.client.cancel(ticket, self.now)

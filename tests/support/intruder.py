@@ -170,6 +170,9 @@ class Direct(BlockClient):
     def findings(self) -> list[Finding]:
         return []
 
+    def excused_s(self, server: int) -> float:
+        return 0.0
+
     def unreached(self) -> list[int]:
         return sorted(self._servers.disconnected)
 

@@ -152,7 +152,9 @@ async def test_liars_that_answer_just_in_time_are_left_out(b: int, autojump_cloc
     async def work(server: int) -> None:
         await trio.sleep(10 if server < b else 0.2 if server == b else 0.001)
 
-    holders = BlockServerGroup(SimpleNamespace(cluster=SimpleNamespace(quorums=threshold(b)), unreached=list))
+    holders = BlockServerGroup(
+        SimpleNamespace(cluster=SimpleNamespace(quorums=threshold(b)), unreached=list, excused_s=lambda _: 0.0)
+    )
     for _ in range(50):
         await holders.each(work)
     assert sorted(holders.left_out) == list(range(b))

@@ -34,7 +34,9 @@ class Job:
     def __init__(self):
         self.back_at, self.done = {}, Counter()
         cluster = SimpleNamespace(quorums=threshold(1))
-        self.group = BlockServerGroup(SimpleNamespace(cluster=cluster, unreached=self.unreached))
+        self.group = BlockServerGroup(
+            SimpleNamespace(cluster=cluster, unreached=self.unreached, excused_s=lambda _: 0.0)
+        )
 
     def unreached(self):
         return [server for server, at in self.back_at.items() if trio.current_time() < at]
@@ -228,3 +230,17 @@ async def test_a_server_that_missed_a_step_keeps_its_pins_in_a_drop(servers):
     async with servers.user() as user:
         cutoffs = await prepare_drop(user.survey, {old.listing.name})
     assert (Verb.RETAIN in verbs, [bool(cutoff) for cutoff in cutoffs]) == (True, [False] + [True] * 5)
+
+
+@pytest.mark.parametrize(("excused", "is_hurried", "left_out"), [(1, False, []), (0.5, False, [0]), (1, True, [0])])
+async def test_waiting_for_the_clients_own_link_is_no_lag(autojump_clock, excused, is_hurried, left_out):
+    async def work(server):
+        await trio.sleep(0 if server else 3 * PATIENCE_S)
+
+    group = Job().group
+    group.blocks.excused_s = lambda _: excused * trio.current_time()
+    if is_hurried:
+        group.hurry(1)
+    for _ in range(3):
+        await group.each(work)
+    assert list(group.left_out) == left_out

@@ -1,12 +1,17 @@
 """Broken block clients."""
 
 from qunfs.blocks import placing
+from qunfs.blocks._pacing import Pacer
+from qunfs.blocks._timing import Timing
 from qunfs.blocks.dispatcher import Dispatcher
 from qunfs.blocks.request_queue import RequestQueue
+from qunfs.upkeep.server_group import BlockServerGroup
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/blocks.md, what a client does"
+LINKS = "docs/internals/blocks.md, slow links"
+TIMING = "tests/blocks/test_timing.py"
 TESTS = "tests/blocks/test_dispatcher.py"
 
 
@@ -50,3 +55,61 @@ def the_first_refusal_is_believed() -> None:
 def no_block_server_is_late() -> None:
     """A liar sets the pace."""
     returns(RequestQueue.is_late, False)
+
+
+@mutant("a full link is no server's fault", LINKS, f"{TIMING}::test_a_slower_link_carries_no_more_bytes")
+def a_full_link_excuses_nothing() -> None:
+    """A block is fetched twice over a slow link."""
+    returns(RequestQueue.excuse, 0.0)
+
+
+@mutant("only a full link excuses", LINKS, f"{TIMING}::test_a_server_that_trickles_is_passed_over_like_a_dead_one")
+def any_progress_excuses() -> None:
+    """A liar holds a block back by trickling it."""
+    returns(Timing.queueing_s, 0.1)
+
+
+@mutant("an excuse takes a fair share", LINKS, f"{TIMING}::test_a_full_link_does_not_excuse_a_server_that_trickles")
+def any_share_excuses() -> None:
+    """A liar hides behind the other servers' traffic."""
+    wrap(RequestQueue.excuse, lambda real, self, own, total, _, queueing_s: real(self, own, total, 1e-9, queueing_s))
+
+
+@mutant("lag is relative", LINKS, f"{TIMING}::test_slow_disks_everywhere_cause_no_extra_copies")
+def no_wait_is_usual() -> None:
+    """Servers that are all slow get more work."""
+    returns(Timing.usual, 0.0)
+
+
+@mutant("gets share a transfer", LINKS, f"{TIMING}::test_gets_of_one_block_share_a_transfer")
+def gets_share_nothing() -> None:
+    """A reader fetches what read-ahead awaits."""
+    replace(Dispatcher._start, lambda self, job, urgent: self._advance(job, urgent))
+
+
+@mutant("the nearest copy is read", LINKS, f"{TIMING}::test_gets_go_to_the_nearest_copy_and_puts_stay_in_place")
+def block_servers_have_no_distance() -> None:
+    """Blocks come from far away."""
+    returns(Timing.echoed, False)
+
+
+@mutant("slow block servers come last", LINKS, f"{TIMING}::test_a_slow_server_is_asked_last_even_if_it_seems_near")
+def transfers_are_not_timed() -> None:
+    """A liar attracts gets with quick pings, and serves them slowly."""
+    returns(Timing.transferred, None)
+
+
+@mutant("uploads are paced", LINKS, "tests/blocks/test_pacing.py::test_an_upload_fills_the_link_but_not_its_buffer")
+def uploads_are_not_paced() -> None:
+    """Every request waits behind the upload."""
+    returns(Pacer.limit, float("inf"))
+
+
+@mutant(
+    "jobs allow for the link",
+    LINKS,
+    "tests/upkeep/test_server_group.py::test_waiting_for_the_clients_own_link_is_no_lag",
+)
+def jobs_blame_servers_for_the_link() -> None:
+    """A scrub over a slow link leaves out the server that it repairs."""
+    returns(BlockServerGroup._excused_s, 0.0)
