@@ -29,7 +29,7 @@ _PING_EVERY_S: Final = 0.5
 _SLOWER_MAX: Final = 4
 """A server lags once it takes this many times as long as is usual."""
 _COMMON_WAIT_MAX_S: Final = 2.5
-"""Limit on what an unanswered request counts for, so that timeouts still expire if many servers hang."""
+"""Limit on the usual wait, so that timeouts still expire if many servers hang."""
 _MISSES_MAX: Final = 8
 """Number of consecutive missing blocks at which a server becomes a suspect."""
 _DIRECT_S: Final = 15.0
@@ -449,12 +449,9 @@ class Dispatcher:
         idle = self._up - {lane.server for lane in self._busy if lane.kind != QUESTION}
         first_byte_s = 0.001 + min(timing.queueing_s(idle, self._now), _COMMON_WAIT_MAX_S)
         for lanes in self._lanes:
-            usual_s = timing.usual(
-                max(lane.pace_s, min(max(lane.quiet_s, timing.distances_s[lane.server]), _COMMON_WAIT_MAX_S))
-                for lane in lanes
-            )
+            usual_s = timing.usual(max(lane.pace_s, lane.quiet_s, timing.distances_s[lane.server]) for lane in lanes)
             for lane in lanes:
-                lane.allowed_s = first_byte_s + _SLOWER_MAX * usual_s
+                lane.allowed_s = first_byte_s + _SLOWER_MAX * min(usual_s, _COMMON_WAIT_MAX_S)
         queueing_s = min(timing.queueing_s(self._up, self._now), _COMMON_WAIT_MAX_S)
         for lane in [lane for lane in self._busy if lane.server in self._carried and lane not in self._silent]:
             more_s = lane.excuse(self._carried[lane.server], self._carried_total, share_min, queueing_s)
