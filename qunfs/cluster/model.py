@@ -1,7 +1,6 @@
 """The data model of a cluster, and access to the private files of its principals (servers and clients)."""
 
 import contextlib
-import errno
 import hashlib
 import ipaddress
 import os
@@ -15,6 +14,7 @@ from typing import Final, Literal
 from qunfs.base.paths import SMALL_BYTES_MAX, read_small
 from qunfs.cluster.snapshots import NO_SNAPSHOTS, Snapshots
 from qunfs.cluster.times import DEFAULT_TIMES, Times
+from qunfs.net.addresses import own_addresses
 from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
@@ -343,7 +343,7 @@ class Cluster:
             return is_loopback(host)
         listens_on = self.listen_host(server)
         # The servers of a resize are created on a machine that is already in use, so resolve their host names.
-        return any(map(_may_be_local, [listens_on] if self.server_set == 1 else _addresses_of(listens_on)))
+        return _may_be_local(listens_on, resolve=self.server_set != 1)
 
     def client(self, name: str | None = None) -> Client:
         """Return the named client, or for None the first client whose directory is on this machine.
@@ -493,25 +493,14 @@ def is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
-def _addresses_of(host: str) -> set[str]:
+def _may_be_local(host: str, *, resolve: bool) -> bool:
+    """Return whether one of a host's addresses may be this machine's.  Without ``resolve``, any name may."""
     try:
-        return {str(found[4][0]) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)}
-    except OSError:
-        return set()
-
-
-def _may_be_local(host: str) -> bool:
-    """Return whether an address may belong to this machine.  Host names are not resolved, and count as possible."""
-    try:
-        family = socket.AF_INET if ipaddress.ip_address(host).version == 4 else socket.AF_INET6
-    except ValueError:
-        return True
-    try:
-        with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.bind((host, 0))
-    except OSError as error:
-        return error.errno != errno.EADDRNOTAVAIL
-    return True
+        if not resolve:
+            ipaddress.ip_address(host)
+        return bool(own_addresses(host))
+    except (OSError, ValueError):
+        return not resolve
 
 
 def _read_private(path: Path, may_be_pipe: bool = False) -> str:

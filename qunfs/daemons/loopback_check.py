@@ -4,6 +4,7 @@ import socket
 from collections.abc import Iterable, Iterator
 
 from qunfs.cluster.model import Cluster, is_loopback
+from qunfs.net.addresses import own_addresses
 
 
 def loopback_warnings(cluster: Cluster, servers: Iterable[int]) -> Iterator[str]:
@@ -24,7 +25,8 @@ def named_like_this_machine(cluster: Cluster) -> list[int]:
 
 
 def _address_of(host: str) -> str:
+    """Return an address that a server would listen on, which is loopback only if all are."""
     try:
-        return str(socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0][4][0])
+        return min((str(address[0]) for _, address in own_addresses(host)), key=is_loopback, default="")
     except (OSError, UnicodeError):  # The server reports the error when it tries to listen.
         return ""

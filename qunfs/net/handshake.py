@@ -13,9 +13,10 @@ import errno
 import os
 import socket
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from qunfs.net import tcp
+from qunfs.net.addresses import Address
 from qunfs.net.connection import RECEIVE, RECEIVE_AND_SEND, Connection, Owner
 from qunfs.net.frames import FrameDecoder, frame_header
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel
@@ -30,9 +31,6 @@ _PLAIN: Final = b"plain from here on"
 """The last frame that the connecting side of a Unix socket sends over TLS."""
 
 _RECEIVE_BYTES: Final = 16 * 1024
-
-Address = tuple[socket.AddressFamily, Any]
-"""A socket's family and address."""
 
 
 class Dialled(NamedTuple):
@@ -57,8 +55,11 @@ class HandshakeOwner(Owner, Protocol):
     def may_connect(self, peer: Peer) -> bool:
         """Return whether this peer may open one more connection."""
 
+    def identified(self, handshake: "Handshake") -> None:
+        """Note that an outbound handshake has reached the expected peer, which has not yet admitted us."""
+
     def established(self, handshake: "Handshake", connection: Connection) -> None:
-        """Handle a completed handshake.  Exactly one of this and :meth:`broken` is called, once."""
+        """Handle a completed handshake.  Unless it is cancelled, either this or :meth:`broken` is called, once."""
 
     def broken(self, handshake: "Handshake", reason: str) -> None:
         """Handle a failed handshake.  Called once."""
@@ -79,6 +80,7 @@ class Handshake:
         "_step",
         "deadline",
         "dialled",
+        "has_connected",
         "local",
         "over",
     )
@@ -90,7 +92,7 @@ class Handshake:
         self.deadline = deadline
         self.dialled = dialled
         self.local = local
-        self.over = False
+        self.over = self.has_connected = False
         self._peer: Peer | None = None
         self._owner = owner
         self._channel = channel
@@ -139,9 +141,13 @@ class Handshake:
         """Abort the handshake and notify the owner, unless it has already ended."""
         if self.over:
             return
+        self.cancel()
+        self._owner.broken(self, reason)
+
+    def cancel(self) -> None:
+        """Abort the handshake without notifying the owner."""
         self._end()
         self._drop_socket()
-        self._owner.broken(self, reason)
 
     def _end(self) -> None:
         """Mark the handshake as over, and clear ``_step``.
@@ -230,7 +236,7 @@ class Handshake:
             sock.getpeername()
         except OSError:
             return  # Not connected yet: the event was for an earlier socket with this descriptor number.
-        self._connecting_to = None
+        self._connecting_to, self.has_connected = None, True
         self._drop_second()
         self._owner.rewatch(sock.fileno(), RECEIVE)
         self._step = self._shake
@@ -285,6 +291,7 @@ class Handshake:
             return
         if peer != self.dialled.peer:
             raise MalformedMessage(f"shows the certificate of {peer}")
+        self._owner.identified(self)
         _send(sock, self._channel.outgoing())
         self._step = self._await_greeting
 

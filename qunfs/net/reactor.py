@@ -29,18 +29,19 @@ from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Final, Protocol
 
+from qunfs.net.addresses import Address, look_up
 from qunfs.net.connection import RECEIVE, Connection, call_back, flush_each
-from qunfs.net.handshake import Address, Dialled, Handshake
+from qunfs.net.dialling import Dial
+from qunfs.net.handshake import Dialled, Handshake
 from qunfs.net.limits import DEFAULT_NETWORK_LIMITS, NetworkLimits
+from qunfs.net.listeners import TcpListeners
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel, TlsIdentity, make_contexts
 from qunfs.net.unix_sockets import LocalListener, call_locally, is_trusted
-from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 
 _log = logging.getLogger(__name__)
 
 _EVENTS_MAX: Final = 1024
-_BACKLOG: Final = 512
 TOO_MANY: Final = "too many connections"
 LOOK_S: Final = 0.4
 """Interval between checks for connections stalled by a network outage (:mod:`qunfs.net.tcp`).
@@ -94,7 +95,7 @@ class Reactor:
         self._clock = clock
         self._dialling, self._accepting = make_contexts(tls, peers)
         self._callbacks: dict[int, Callable[[int], None]] = {}
-        self._listeners: list[socket.socket | LocalListener] = []
+        self._listeners: list[TcpListeners | LocalListener] = []
         self._connections: set[Connection] = set()
         self._connections_of: Counter[Peer] = Counter()
         descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -103,6 +104,8 @@ class Reactor:
         """Pending handshakes.  Insertion order is also deadline order, because all have the same timeout."""
         self._inbound: dict[Handshake, None] = {}
         """Pending inbound handshakes, oldest first."""
+        self._dials: dict[Handshake, Dial] = {}
+        """The dial of each pending handshake with a host that has several addresses."""
         self._new: list[Connection] = []
         self._pending_closes: list[Callable[[], None]] = []
         """Pending handler calls for closed connections and failed connection attempts."""
@@ -130,31 +133,16 @@ class Reactor:
         return self._epoll.fileno()
 
     def listen(self, host: str, port: int, directory: Path | None = None) -> int:
-        """Listen on a TCP address, and on a Unix socket in ``directory`` if given.  Return the TCP port.
+        """Listen on a host's local addresses, and on a Unix socket in ``directory`` if given.  Return the TCP port.
 
-        If ``port`` is 0, the system chooses one.  Raises LocalError if the address cannot be bound, in which case the
+        If ``port`` is 0, the system chooses one.  Raises LocalError if an address cannot be bound, in which case the
         directory is left unchanged.
         """
-        try:
-            family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[
-                0
-            ]
-            listener = socket.socket(family, socket.SOCK_STREAM)
-            try:
-                listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                listener.setblocking(False)
-                listener.bind(address)
-                # Do this first, so that a client that waits for the TCP port also finds the Unix socket.
-                self.listen_locally(directory)
-                listener.listen(_BACKLOG)
-            except OSError:
-                listener.close()
-                raise
-        except OSError as error:
-            raise LocalError(f"cannot listen on {host}:{port}: {_listen_advice(error)}") from error
-        self._listeners.append(listener)
-        self.watch_caller(listener.fileno(), RECEIVE, partial(self._on_accept, listener))
-        return int(listener.getsockname()[1])
+        listeners = TcpListeners(host, port, self._watch_listener, self.unwatch)
+        # The Unix socket comes first, so that a client that waits for the TCP port finds it too.
+        listeners.open(partial(self.listen_locally, directory))
+        self._listeners.append(listeners)
+        return listeners.port
 
     def listen_locally(self, directory: Path | None) -> None:
         """Listen on a Unix socket in ``directory``.  A failure is only logged, since clients can use TCP."""
@@ -166,7 +154,7 @@ class Reactor:
             _log.info("no local socket in %s: %s", directory, error.strerror or error)
             return
         self._listeners.append(listener)
-        self.watch_caller(listener.socket.fileno(), RECEIVE, partial(self._on_accept, listener.socket))
+        self._watch_listener(listener.socket)
 
     def dial(self, peer: Peer, host: str, port: int, directory: Path | None = None) -> None:
         """Start connecting to a peer.  ``on_connected`` or ``on_dial_failed`` follows, and the caller must retry.
@@ -184,7 +172,7 @@ class Reactor:
         _, host, port = dialled
         handshake = self._start(self._outbound_channel(), dialled)
         try:
-            addresses = _look_up(host, port, socket.AI_NUMERICHOST)
+            addresses = look_up(host, port, socket.AI_NUMERICHOST)
         except OSError:
             threading.Thread(target=self._look_up_name, args=(handshake, host, port), daemon=True).start()
         else:
@@ -258,6 +246,7 @@ class Reactor:
     def close(self) -> None:
         """Close all connections and listeners.  The handler gets no more calls, except from a running ``poll``."""
         self._closing = True
+        self._dials.clear()
         for connection in list(self._connections):
             connection.close("shutting down")
         for handshake in list(self._handshakes):
@@ -316,6 +305,12 @@ class Reactor:
         """Return the number of unsent bytes on all connections to a peer."""
         return sum(connection.backlog() for connection in self._connections if connection.peer == peer)
 
+    def identified(self, handshake: Handshake) -> None:
+        """Give up a host's other addresses, now that this handshake has found the peer."""
+        dial = self._dials.pop(handshake, None)
+        if dial is not None:
+            self._cancel_others(dial, handshake)
+
     def established(self, handshake: Handshake, connection: Connection) -> None:
         """Register the connection that a handshake has produced."""
         self._forget(handshake)
@@ -325,7 +320,14 @@ class Reactor:
 
     def broken(self, handshake: Handshake, reason: str) -> None:
         """Handle a failed handshake: count it if inbound, otherwise fall back to TCP or report it to the handler."""
+        dial = self._dials.get(handshake)
         self._forget(handshake)
+        if dial is not None:
+            final_reason = dial.failed(handshake, reason, self._clock())
+            if final_reason is None:
+                return
+            reason = final_reason
+            self._cancel_others(dial, handshake)
         if handshake.dialled is None:
             self.strangers_refused += 1
             _log.debug("refused a connection: %s", reason)
@@ -372,7 +374,26 @@ class Reactor:
         self._handshakes[handshake] = None
         return handshake
 
+    def _connect(self, handshake: Handshake, addresses: Sequence[Address]) -> None:
+        if len(addresses) > 1:
+            self._dials[handshake] = Dial(handshake, addresses, partial(self._start_another, handshake.dialled))
+            self._dials[handshake].begin()
+        else:
+            handshake.connect(addresses)
+
+    def _start_another(self, dialled: Dialled | None, dial: Dial) -> Handshake:
+        handshake = self._start(self._outbound_channel(), dialled)
+        self._dials[handshake] = dial
+        return handshake
+
+    def _cancel_others(self, dial: Dial, handshake: Handshake) -> None:
+        for other in dial.handshakes():
+            if other is not handshake:
+                self._forget(other)
+                other.cancel()
+
     def _forget(self, handshake: Handshake) -> None:
+        self._dials.pop(handshake, None)
         self._handshakes.pop(handshake, None)
         self._inbound.pop(handshake, None)
 
@@ -395,8 +416,11 @@ class Reactor:
             notify()
 
     def _wait_s(self, timeout_s: float) -> float:
-        """Return ``timeout_s``, shortened to the earliest handshake deadline."""
-        remaining_s = max(0.0, next(iter(self._handshakes)).deadline - self._clock())
+        """Return ``timeout_s``, shortened to the earliest handshake deadline, or to the end of a head start."""
+        until = next(iter(self._handshakes)).deadline
+        if self._dials:
+            until = min(until, self._next_stall_check)
+        remaining_s = max(0.0, until - self._clock())
         return remaining_s if timeout_s < 0 else min(timeout_s, remaining_s)
 
     def _end_late_handshakes(self) -> None:
@@ -407,18 +431,26 @@ class Reactor:
             handshake.fail(f"no answer within {self.network.handshake_seconds_max:g} s")
 
     def _check_for_stalls(self) -> None:
-        """Close connections that a network outage has stalled, and speed up or abort stalled handshakes."""
+        """Close connections that an outage has stalled, hurry or abort stalled handshakes, and follow our own name."""
         now = self._clock()
         self._next_stall_check = now + LOOK_S
         for connection in list(self._connections):
             connection.end_if_cut()
+        for listener in self._listeners:
+            if isinstance(listener, TcpListeners):
+                listener.follow(now)
+        for dial in set(self._dials.values()):
+            dial.try_all()
         for handshake in list(self._handshakes):
             if handshake.deadline - self.network.handshake_seconds_max > now - LOOK_S:
                 break
             if handshake.has_begun():
                 handshake.hurry()
             elif handshake.dialled is not None and handshake.dialled in self._addresses:
-                handshake.connect(self._addresses[handshake.dialled])
+                self._connect(handshake, self._addresses[handshake.dialled])
+
+    def _watch_listener(self, listener: socket.socket) -> None:
+        self.watch_caller(listener.fileno(), RECEIVE, partial(self._on_accept, listener))
 
     def _on_callers(self, _events: int) -> None:
         call_back(self._callbacks_of_callers, self._callers.poll(0, self.network.handshake_steps_per_wakeup))
@@ -457,7 +489,7 @@ class Reactor:
     def _look_up_name(self, handshake: Handshake, host: str, port: int) -> None:
         """Resolve a host name and queue the result.  Runs in its own thread, because DNS may be slow."""
         try:
-            self._looked_up.put((handshake, _look_up(host, port, 0), ""))
+            self._looked_up.put((handshake, look_up(host, port, 0), ""))
         except OSError as error:
             self._looked_up.put((handshake, (), f"cannot look up the name ({error.strerror})"))
         self.wake()
@@ -475,17 +507,4 @@ class Reactor:
                 if reason:
                     handshake.fail(reason)
                 else:
-                    handshake.connect(addresses)
-
-
-def _look_up(host: str, port: int, flags: int) -> list[Address]:
-    found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=flags)
-    return [(family, address) for family, _, _, _, address in found]
-
-
-def _listen_advice(error: OSError) -> str:
-    if error.errno == errno.EADDRINUSE:
-        return "the address is in use; stop what listens there (ss -ltnp shows it) or change the server's port"
-    if error.errno == errno.EADDRNOTAVAIL:
-        return "not an address of this host; run this server on its own host, correct cluster.toml, or give --listen"
-    return f"{error.strerror}; correct the server's address in cluster.toml"
+                    self._connect(handshake, addresses)

@@ -102,7 +102,7 @@ def test_who_waits_for_a_reply_hears_that_the_other_end_has_given_up(bench: Peer
 def stalled_call(bench: PeerFactory) -> tuple[Any, Any, socket.socket, int]:
     """Server, client, the listening socket, and the port of a call that has not come through."""
     server, client = bench.server(0), bench.client()
-    (listener,) = server.reactor._listeners
+    (listener,) = server.reactor._listeners[0].sockets.values()
     deafen(listener)
     client.reactor.dial(server.peer, "127.0.0.1", bench.ports[server.peer])
     (handshake,) = client.reactor._handshakes
@@ -142,7 +142,7 @@ def test_a_cut_in_the_middle_of_a_handshake_ends_it(bench: PeerFactory) -> None:
 
 @pytest.mark.pure
 def test_a_name_server_that_is_cut_off_holds_up_no_call(bench: PeerFactory, monkeypatch: pytest.MonkeyPatch) -> None:
-    look_up, answers = reactor._look_up, threading.Event()
+    look_up, answers = reactor.look_up, threading.Event()
 
     def by_name(host: str, port: int, flags: int) -> Any:
         if flags:
@@ -150,7 +150,7 @@ def test_a_name_server_that_is_cut_off_holds_up_no_call(bench: PeerFactory, monk
         answers.wait(2 * HANG_SECONDS)
         return look_up("127.0.0.1", port, 0)
 
-    monkeypatch.setattr(reactor, "_look_up", by_name)
+    monkeypatch.setattr(reactor, "look_up", by_name)
     server, client = bench.server(0), bench.client()
     bench.stack.callback(answers.set)
     answers.set()

@@ -198,7 +198,7 @@ def test_packets_that_vanish_on_an_idle_link_show(
     metrics = ReplicaMetrics(six, 0, "0")
     metrics._service = pair[0]
     serve_until(pair, lambda: all(len(service._origins) == 2 for service in pair))
-    listeners = [service._reactor._listeners[0] for service in pair]
+    listeners = [sock for service in pair for sock in service._reactor._listeners[0].sockets.values()]
     for sock in [*listeners, *(connection._socket for service in pair for connection in service._origins)]:
         deafen(sock)
     serve_until(pair, lambda: all(seen()))
