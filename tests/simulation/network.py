@@ -5,9 +5,11 @@ link breaks is lost, except that requests may still arrive late: a server can re
 has long gone.
 """
 
-from collections import deque
-from collections.abc import Callable
+import math
+from collections import Counter, deque
+from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
+from functools import partial
 from random import Random
 from typing import Final, NamedTuple, Protocol
 
@@ -54,6 +56,30 @@ class Weather:
     """How often a message takes up to a second."""
     reordering: bool = False
     late_after_break: float = 0.3
+    bytes_per_s: float = 0.0
+    """If not 0, the rate of each node's uplink and downlink."""
+
+
+class Wires:
+    """Uplinks and downlinks with a byte rate.  Like TCP, they delay messages but neither lose nor reorder them."""
+
+    def __init__(self, clock: Clock, bytes_per_s: Callable[[Hashable], float]) -> None:
+        self._clock, self._bytes_per_s = clock, bytes_per_s
+        self._free_at: dict[tuple[Hashable, bool], float] = {}
+        self.carried: Counter[Hashable] = Counter()
+        """Map from node to the bytes that have entered its links."""
+
+    def send(self, sender: Hashable, receiver: Hashable, size: int, delay_s: float, arrive: Callable[[], None]) -> None:
+        def descend() -> None:
+            self._clock.after(self._occupy(receiver, False, size), arrive)
+
+        self._clock.after(self._occupy(sender, True, size) + delay_s, descend)
+
+    def _occupy(self, node: Hashable, is_up: bool, size: int) -> float:
+        now = self._clock.now
+        self.carried[node] += size
+        self._free_at[node, is_up] = max(now, self._free_at.get((node, is_up), now)) + size / self._bytes_per_s(node)
+        return self._free_at[node, is_up] - now
 
 
 @dataclass(eq=False)
@@ -79,6 +105,7 @@ class Network:
         self._clock, self._chance, self.weather = clock, chance, weather
         self._blocked: dict[tuple[Address, Address], int] = {}
         self._next_number = 1
+        self._wires = Wires(clock, lambda _: self.weather.bytes_per_s or math.inf)
         self.links: dict[int, Link] = {}
         self.on_delivery: Callable[[Address, Address, bytes], None] | None = None
 
@@ -104,7 +131,11 @@ class Network:
         copies = 2 if towards and self._chance.random() < self.weather.duplication else 1
         for _ in range(copies):
             link.queues[towards].append(payload)
-            self._clock.after(self.delay(), lambda: self._deliver(link, towards))
+            arrive = partial(self._deliver, link, towards)
+            if self.weather.bytes_per_s:
+                self._wires.send(sender.address, link.other(sender).address, len(payload), self.weather.delay_s, arrive)
+            else:
+                self._clock.after(self.delay(), arrive)
 
     def _deliver(self, link: Link, towards: bool) -> None:
         queue = link.queues[towards]

@@ -36,6 +36,8 @@ ISOLATED_SECONDS_MAX: Final = 120.0
 DEFAULT_WORKLOAD: Final = "ledgers"
 CROWDED: Final = 0.25
 """The share of runs in which one client has a crowd of loops."""
+LIKE_TCP: Final = 0.1
+"""The share of runs whose links are ordered and have a byte rate."""
 ISOLATED: Final = 40
 ROGUES: Final = 50
 
@@ -134,6 +136,9 @@ class World:
             straggling=chance.choice((0, 0, 0.01, 0.05)),
             reordering=chance.random() < 0.2,
         )
+        wires = Random(f"{self.seed} wires")
+        if wires.random() < LIKE_TCP:
+            weather = Weather(weather.delay_s, bytes_per_s=wires.choice((3e4, 3e5)))
         self.network = Network(self.clock, Random(f"{self.seed} network"), weather)
         self.think_s = chance.choice((0.0005, 0.005, 0.05))
         self._fault_every_s = chance.choice((0.003, 0.01, 0.03))
