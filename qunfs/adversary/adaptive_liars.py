@@ -4,6 +4,7 @@ Replicas of one kind collude as far as separate processes can.  None sees anothe
 all of them the histories of a quorum.
 """
 
+from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
@@ -19,10 +20,11 @@ from qunfs.protocol.model.messages import (
     Shown,
     Status,
     ToServer,
+    Type,
     Update,
     UpdateReply,
 )
-from qunfs.protocol.replica.state_machine import Origin
+from qunfs.protocol.replica.state_machine import Origin, Send
 
 AHEAD: Final = 1000
 """Logical time by which a forged barrier exceeds the newest timestamp seen: more than a few real retries add."""
@@ -168,6 +170,42 @@ class NoCalls(EarlyCalls):
             super()._enqueue(origin, number, message, now)
 
 
+class Trickles(AdaptiveLiar):
+    """A replica that sends true replies in order, but only 20 a second, as if its link were slow."""
+
+    def __init__(self, *arguments: Any, **named: Any) -> None:
+        super().__init__(*arguments, **named)
+        self._delayed: deque[Send] = deque(maxlen=REMEMBERED_MAX)
+
+    def attack(self, reply: Reply, objects: Objects) -> Reply:  # noqa: ARG002 - as the others
+        return reply
+
+    def _delays(self, send: Send) -> bool:
+        return self._lying and send.origin is not None
+
+    def _falsify(self, send: Send) -> Send | None:
+        if not self._delays(send):
+            return send
+        self.counters["lies"] += 1
+        self._delayed.append(send)
+        return None
+
+    def tick(self, now: float, wall_ns: int) -> list[Send]:
+        """Run the timers, and send the oldest delayed reply."""
+        return super().tick(now, wall_ns) + ([self._delayed.popleft()] if self._delayed else [])
+
+    def busy(self) -> bool:
+        """Return whether there is work or a delayed reply."""
+        return super().busy() or bool(self._delayed)
+
+
+class SeemsNear(Trickles):
+    """A replica that delays two updates in three, and answers all else at once so as not to count as distant."""
+
+    def _delays(self, send: Send) -> bool:
+        return super()._delays(send) and send.payload[0] == Type.UPDATE_REPLY and self.rounds % 3 > 0
+
+
 KINDS: Final[Mapping[str, type[AdaptiveLiar]]] = {
     "newer-barriers": NewerBarriers,
     "frames": FalseAccuser,
@@ -176,4 +214,6 @@ KINDS: Final[Mapping[str, type[AdaptiveLiar]]] = {
     "fickle": AlternatingTactics,
     "early-calls": EarlyCalls,
     "no-calls": NoCalls,
+    "trickles": Trickles,
+    "seems-near": SeemsNear,
 }
