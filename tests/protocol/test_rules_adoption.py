@@ -11,7 +11,7 @@ from qunfs.protocol.model.messages import Adopt, Status, Sync, SyncReply, Vouch,
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.admission import RepairRate
-from qunfs.protocol.replica.object_sync import ANSWER_WAIT_S, Rows, Synchroniser, answer_sync
+from qunfs.protocol.replica.object_sync import Rows, Synchroniser, answer_sync
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
@@ -249,7 +249,7 @@ def test_a_late_difference_from_one_version_is_no_vote_on_that_from_another() ->
     sync = Synchroniser(0, threshold(1), store, replace(DEFAULT_LIMITS))
     sync.want_version(OBJ, TARGET, 0b1110, b"", 0.0)
     first = _asked(sync)
-    assert list(sync.tick(ANSWER_WAIT_S + 0.01)) == []
+    sync.unreachable(first[1][0], 0.1)
     first += _asked(sync)
     assert len(first) >= 3
     slow, late, question = first.pop()

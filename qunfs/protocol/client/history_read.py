@@ -46,6 +46,7 @@ class Reading(Phase):
         everyone: bool = False,
     ) -> None:
         super().__init__(name, order, objects, everyone=everyone)
+        self.is_read = True
         self._cache, self._want_auth, self._chosen = cache, want_auth, chosen
         self._ids: Final = [obj for joint in objects for obj in joint]
         self._held = [cache.of(obj) for obj in self._ids]

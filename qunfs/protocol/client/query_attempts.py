@@ -95,7 +95,7 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
         whole_from = None
         for item in pending:
             if item.call.large:
-                whole_from = next((s for s in order if s in context.rpc.reachable), order[0])
+                whole_from = rpc.first_of(order, context.now())
                 break
         asked_by_name = [item for item in pending if item.at is not None]
         views_max = context.limits.views_tried_max
@@ -115,6 +115,9 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
                 pending = [item for item in pending if not _is_answered_without(context, item, gone)]
                 continue
         unsettled = phase.unsettled()
+        if whole_from is not None and not phase.replied >> whole_from & 1 and attempt < context.quorums.t:
+            for item in pending:  # The link may be slow, so ask one more server for long answers, not all.
+                item.everyone_whole = False
         if unsettled:
             yield from _make_answerable(context, unsettled)
             pending = [item for item in pending if item.result is None]

@@ -1,7 +1,7 @@
 """Send requests to a quorum and collect replies (Figure 3, ``c_quorum_rpc``; section 3.5, "quorum access strategy").
 
 A *phase* is one such round trip.  It contacts the preferred servers first, and *probes* further servers when replies
-are late or insufficient.  It resends to silent servers for as long as it lasts, so no server is dropped permanently.
+are late or insufficient.  It resends what a server may have dropped, so no server is left out permanently.
 Its ``judge`` method decides when the replies are enough.
 
 Replicas that agree send identical bytes apart from their MACs.  A phase groups replies by those bytes, so that each
@@ -15,10 +15,12 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from qunfs.protocol.client.delay_budget import Lateness
+from qunfs.protocol.client.distances import Distances
 from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.history import ReplicaHistory
-from qunfs.protocol.model.messages import BODY_HEADER, Reply
+from qunfs.protocol.model.in_flight import PING_OBJECT, InFlight
+from qunfs.protocol.model.messages import BODY_HEADER, Query, QueryItem, Reply
 from qunfs.protocol.model.parsing import (
     number_untrusted,
     parse_reply_body_untrusted,
@@ -26,6 +28,7 @@ from qunfs.protocol.model.parsing import (
     reply_head_untrusted,
 )
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
+from qunfs.protocol.model.recent_cache import Recent
 
 PROBE_MIN_S: Final = 0.05
 """Minimum wait before contacting further servers.  A busy scheduler delays replies by tens of milliseconds."""
@@ -52,6 +55,8 @@ _SMOOTHING: Final = 16
 _BODY: Final = BODY_HEADER.size
 _NUMBER_MAX: Final = 0xFFFFFFFF
 """Request numbers have 32 bits on the wire."""
+_PINGS_KEPT: Final = 256
+_PING: Final = Query((QueryItem((PING_OBJECT,), (b"",)),))
 
 
 class MatchingReplies:
@@ -77,9 +82,9 @@ class Phase(metaclass=ABCMeta):
     """One round trip to a quorum.  A subclass defines the request and decides when the replies are enough."""
 
     __slots__ = (
-        "alike", "asked", "began", "everyone", "expected", "held_s", "is_for_one", "name", "number", "objects", "order",
-        "probe_at", "renewed", "replied", "replies", "resend_at", "resend_wait", "sent", "sent_again", "settle_at",
-        "sufficient", "usual_s", "wanted",
+        "alike", "asked", "began", "everyone", "expected", "held_s", "is_for_one", "is_read", "name", "near_s",
+        "number", "objects", "order", "probe_at", "renewed", "replied", "replies", "resend_at", "resend_to",
+        "resend_wait", "sent", "sent_again", "settle_at", "sufficient", "usual_s", "wanted",
     )  # fmt: skip
 
     def __init__(
@@ -95,6 +100,7 @@ class Phase(metaclass=ABCMeta):
         """Whether to contact all servers at once, since some may claim to accept a request and later deny it."""
         self.is_for_one = False
         """True for a request to a single server, whose reply is not compared with other servers' replies."""
+        self.is_read = False
         self.alike: list[MatchingReplies] = []
         self.replied = self.replies = 0
         """The bitmap of the servers that have replied, and their number."""
@@ -107,10 +113,14 @@ class Phase(metaclass=ABCMeta):
         self.began = self.probe_at = self.resend_at = 0.0
         self.settle_at = math.inf
         self.resend_wait = RESEND_MIN_S
+        self.resend_to = 0
+        """Bitmap of the servers that get the request again once it is known not to be in transit."""
         self.held_s = 0.0
         """If not 0, servers may rightly hold back their replies, and the phase ends with False after this time."""
         self.usual_s = 0.0
         """Typical reply time in this phase, against which slow servers are measured."""
+        self.near_s = math.inf
+        """The time that all but t servers of a quorum took."""
 
     def shorten_hold(self, now: float) -> None:  # noqa: B027 - only phases with ``held_s`` need it
         """Lower ``held_s`` and ``probe_at`` after a reply, if the remaining ones should now follow soon."""
@@ -204,6 +214,11 @@ class QuorumRpc:
         self._missed: dict[int, float] = {}
         """Map from a silent server to the send time of the first request that it missed, plus any excused time."""
         self._lateness = Lateness()
+        self._in_flight = InFlight(quorums)
+        self._pings: Recent[int, bool] = Recent(_PINGS_KEPT)
+        self.distances = Distances(quorums.t)
+        self._timed: list[Phase | None] = [None] * quorums.n
+        """For each server, the phase whose reply measures its distance, even if it comes after the phase's end."""
         self._unexcused: dict[int, float] = {}
         """Map from a server that has used up its delay allowance to the time until which it is contacted last.
 
@@ -225,6 +240,7 @@ class QuorumRpc:
     def called(self, server: int, now: float) -> None:
         """Handle a new connection to a server, and send the pending single-server requests."""
         self.here.add(server)
+        self._in_flight.closed(server)
         for phase in [phase for phase in self._phases.values() if phase.is_for_one]:
             self._ask(phase, now)
 
@@ -268,6 +284,10 @@ class QuorumRpc:
         """Return the servers that are unreachable or currently marked as slow."""
         return [s for s in range(self._quorums.n) if s not in self.reachable or self._slow.get(s, 0.0) > now]
 
+    def first_of(self, order: Sequence[int], now: float) -> int:
+        """Return the server that a phase with this order asks first."""
+        return min(order, key=lambda s: (s not in self.reachable, self._is_asked_last(s, now), s in self._silent))
+
     def round_trip_s(self) -> float:
         """Return a high estimate of the round-trip time, which follows an increase at once."""
         return max(self._round_trip, self._last_trip)
@@ -287,11 +307,22 @@ class QuorumRpc:
         phase.began, phase.resend_at = now, now + phase.resend_wait
         phase.sufficient = self._quorums.q if self._quorums.q < len(phase.order) else len(phase.order)
         phase.wanted = len(phase.order) if phase.everyone else phase.sufficient
+        if self.distances.far and phase.is_read:
+            # Others may have written to the distant servers.  Their replies are awaited only if they are needed.
+            phase.wanted = min(len(phase.order), phase.wanted + self._far_to_read(now))
         self.counters["round_trips"] += 1
         self._ask(phase, now)
 
+    def _far_to_read(self, now: float) -> int:
+        """Return the number of distant servers that keep up with their requests."""
+        return len([server for server in self.distances.far if self._in_flight.age_s(server, now) < PROBE_MAX_S])
+
+    def _new_number(self) -> int:
+        number, self._next_number = self._next_number, self._next_number % _NUMBER_MAX + 1
+        return number
+
     def _number(self, phase: Phase) -> None:
-        phase.number, self._next_number = self._next_number, self._next_number % _NUMBER_MAX + 1
+        phase.number = self._new_number()
         self._phases[phase.number] = phase
 
     def cancel(self, phase: Phase) -> None:
@@ -343,7 +374,13 @@ class QuorumRpc:
             phase.asked[server] = now
             phase.sent_again |= phase.sent & 1 << server
             phase.sent |= 1 << server
+            phase.resend_to &= ~(1 << server)
             self.outgoing.append((server, phase.message(server)))
+            if not phase.held_s:
+                timed = self._timed[server]
+                if not phase.is_for_one and (timed is None or not self._in_flight.has(server, timed.number)):
+                    self._timed[server] = phase
+                self._in_flight.sent(server, phase.number, now)
 
     def tick(self, now: float) -> None:
         """Contact further servers and resend requests where due, and evaluate round trips whose wait has ended."""
@@ -362,8 +399,11 @@ class QuorumRpc:
             self.finished.append((phase, False))
             return
         late = [s for s in phase.asked if not phase.replied >> s & 1 and s in self.reachable]
+        if self._silent.isdisjoint(late) and self._is_link_slow(phase, late, now):
+            phase.probe_at = now + max(PROBE_MIN_S, (now - phase.began) / 8)
+            return
         for server in late:
-            if server in self._silent and self._slow.get(server, now + 1.0) <= now:
+            if phase.replies and server in self._silent and self._slow.get(server, now + 1.0) <= now:
                 self.silent_again.append(server)
             if server not in self._silent:
                 self._missed[server] = phase.asked[server]
@@ -374,12 +414,34 @@ class QuorumRpc:
         self._ask(phase, now)
         self._judge(phase, now)
 
+    def _is_link_slow(self, phase: Phase, late: list[int], now: float) -> bool:
+        """Return whether the missing replies are no later than a correct server's.  More requests would delay them."""
+        silent_s = PROBE_MAX_S + 2 * self.round_trip_s()
+        coming = [
+            s for s in late if self._in_flight.has(s, phase.number) and self._in_flight.quiet_s(s, now) < silent_s
+        ]
+        allowed_s = math.inf if phase.is_for_one else self._in_flight.allowed_s(now)
+        return any(now - phase.asked[server] < allowed_s for server in coming)
+
     def _resend(self, phase: Phase, now: float) -> None:
+        """Resend the request where it is not in transit, and ping the other servers to find out."""
         phase.resend_wait = min(RESEND_MAX_S, 2 * phase.resend_wait)
         phase.resend_at = now + phase.resend_wait
-        self.counters["resends"] += 1
-        open_ = ~phase.replied | phase.put_off()
-        self._send(phase, [s for s in phase.asked if open_ >> s & 1 and s in self.reachable], now)
+        phase.resend_to = mask_of(list(phase.asked))
+        self._resend_dropped(phase, now)
+        for server in servers_of(phase.resend_to):
+            if self._in_flight.take_ping(server, now):
+                number = self._new_number()
+                self._pings.put(number, True)
+                self._in_flight.sent(server, number, now)
+                self.outgoing.append((server, _PING.pack(number)))
+
+    def _resend_dropped(self, phase: Phase, now: float) -> None:
+        phase.resend_to &= (~phase.replied | phase.put_off()) & mask_of(list(self.reachable))
+        dropped = [s for s in phase.asked if phase.resend_to >> s & 1 and not self._in_flight.has(s, phase.number)]
+        if dropped:
+            self.counters["resends"] += 1
+            self._send(phase, dropped, now)
 
     def _settling_s(self) -> float:
         """Return how long to wait for the remaining servers when a quorum's replies are inconclusive.
@@ -457,9 +519,19 @@ class QuorumRpc:
 
         Raises MalformedMessage; the driver then closes the connection.
         """
+        number = number_untrusted(payload)
+        phase, timed = self._phases.get(number), self._timed[server]
+        self._in_flight.answered(server, number, now)
+        if phase is None and self._pings.get(number):  # It does not end a silence, or a liar would answer only pings.
+            for waiting in self._phases.values():
+                if waiting.resend_to >> server & 1:
+                    self._resend_dropped(waiting, now)
+            return
+        if timed is not None and timed.number == number:
+            self._timed[server] = None
+            self.distances.record(server, timed.is_read, now - timed.asked.get(server, now), timed.near_s, now)
         if self._silent and server in self._silent:
             self._end_silence(server, now)
-        phase = self._phases.get(number_untrusted(payload))
         asked_at = None if phase is None else phase.asked.get(server)
         if phase is None or asked_at is None:
             reply_head_untrusted(payload)
@@ -504,6 +576,8 @@ class QuorumRpc:
         """
         if self._slow:
             self._slow.pop(server, None)
+        if phase.replies == phase.sufficient - self._quorums.t:
+            phase.near_s = taken
         usual = phase.sufficient - self._quorums.b
         if phase.replies == usual:
             phase.usual_s = self._last_trip = taken

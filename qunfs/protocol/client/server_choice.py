@@ -112,6 +112,7 @@ class Trust:
         self._pardons: dict[int, tuple[int, int]] = {}
         """Map from server to how often reports against it were cleared, and the operation count for the next time."""
         self._reachable: frozenset[int] = frozenset()
+        self.far: frozenset[int] = frozenset()
         self._preferences: dict[int, Preference] = {}
         self._period = quorums.n * lcm(*[max(1, len(self._around(first)[1])) for first in range(quorums.n)])
         """Period of the server orders: objects whose ids are equal modulo this have the same order."""
@@ -123,6 +124,11 @@ class Trust:
         self._reachable = frozenset(servers)
         self._preferences.clear()
 
+    def set_far(self, servers: frozenset[int]) -> None:
+        """Set the servers that are consistently slow.  Suspicion outranks that, so a liar gains no rank by speed."""
+        self.far = servers
+        self._preferences.clear()
+
     def preference(self, obj: int) -> Preference:
         """Return the server orders for an object."""
         found = self._preferences.get(obj % self._period)
@@ -131,7 +137,7 @@ class Trust:
         return found
 
     def _preference(self, obj: int) -> Preference:
-        order = self._order_of(obj)
+        order = sorted(self._order_of(obj), key=lambda server: server in self.far)
         to_ask = self._quorum_first(sorted(order, key=self._rank_to_ask))
         to_show = sorted(order, key=self._rank_to_show)
         shown = [s for s in to_show if not self.left_out(s)]

@@ -291,6 +291,8 @@ class Client:
         elif not self._renewals.apart >> server & 1 or self.rpc.is_for_one(payload):
             self.rpc.receive(server, payload, now)
         if self.rpc.finished:
+            if self.rpc.distances.far is not self._trust.far:
+                self._trust.set_far(self.rpc.distances.far)
             self._settle()
 
     def _handle_incarnations(self, server: int, payload: bytes, now: float) -> None:

@@ -17,6 +17,7 @@ from typing import Final
 
 from qunfs.protocol.model.errors import ObjectDamaged, VersionMissing
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, Candidate, LogicalTimestamp
+from qunfs.protocol.model.in_flight import PING_OBJECT, InFlight
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.model.messages import Sync, SyncReply, Vouch, VouchReply, rows_digest
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
@@ -27,7 +28,7 @@ from qunfs.protocol.store.interface import Building, StoreView
 OWN: Final = -1
 """Placeholder client number for a job that the replica started for its own rebuild."""
 ANSWER_WAIT_S: Final = 0.25
-"""Time to wait for a peer's reply before asking the next peer."""
+"""Minimum time to wait for a peer's reply before asking the next peer."""
 LATE_FOR_S: Final = 10.0
 """Time for which a silent or slow peer is asked last.  A prompt reply ends it early."""
 _PROMPT_S: Final = 0.05
@@ -35,7 +36,7 @@ _PROMPT_S: Final = 0.05
 _SLOW_FACTOR: Final = 8
 """A peer is slow if it takes longer than ``_PROMPT_S`` and this many times as long as the fastest peer."""
 GIVE_UP_S: Final = 5.0
-"""Time without progress after which a job is aborted.  The client then retries with fresher histories."""
+"""Minimum time without progress after which a job is aborted.  The client then retries with fresher histories."""
 
 _LARGE_STATE_DIVISOR: Final = 4
 """A state is large if it exceeds ``staged_bytes_max`` divided by this."""
@@ -124,6 +125,8 @@ class Job:
     sources: int = 0
     """Bit mask of the peers that were asked for the rows after their digest had been agreed on."""
     numbers: list[int] = field(default_factory=list)
+    turn: int = 0
+    """Number of jobs that were running when this one began."""
 
     def restart(self) -> None:
         """Reset the votes and pending requests before asking for a different chunk."""
@@ -185,6 +188,7 @@ class Synchroniser:
         """Map from (client, object) to the job that is fetching a version of more than one chunk."""
         self._numbers: dict[int, tuple[JobKey, int]] = {}
         self._next_number = 1
+        self._in_flight = InFlight(quorums)
         self._late: dict[int, float] = {}
         """Map from each slow peer to the time until which it is asked last."""
         self._held_bytes = 0
@@ -237,6 +241,7 @@ class Synchroniser:
             if not self._has_room_for(job.asker):
                 return None
             self._jobs_of[job.asker] += 1
+            job.turn = len(self._jobs)
             self._jobs[key] = job
             self._ask_enough(key, job, now)
         return key
@@ -255,7 +260,7 @@ class Synchroniser:
         favourite = max(job.useful_votes(), key=lambda vote: job.votes[vote].bit_count(), default=None)
         best = 0 if favourite is None else job.votes[favourite]
         hopeful = best | mask_of(list(job.pending))
-        for server in sorted(job.hosts, key=lambda host: self._late.get(host, now) > now):
+        for server in self._order(job, now):
             if self._is_enough(job, hopeful):
                 return True
             if not job.asked >> server & 1:
@@ -263,6 +268,13 @@ class Synchroniser:
                 whole = job.asked == 0 or (favourite is not None and favourite not in job.chunks)
                 self._ask(key, job, server, whole=whole, now=now)
         return self._is_enough(job, hopeful)
+
+    def _order(self, job: Job, now: float) -> list[int]:
+        """Return the peers, late ones last.  Concurrent jobs get rows from t+1 peers, whose waits can be compared."""
+        order = sorted(job.hosts, key=lambda host: self._late.get(host, now) > now)
+        if order:
+            order.insert(0, order.pop(job.turn % min(len(order), self._quorums.t + 1)))
+        return order
 
     def _is_enough(self, job: Job, servers: int) -> bool:
         """Return whether agreement among ``servers`` is sufficient: b+1 for rows, or a repairable set for a record.
@@ -273,22 +285,39 @@ class Synchroniser:
             return self._quorums.contains_repairable(servers)
         return self._quorums.exceeds_malevolent(servers)
 
-    def _ask(self, key: JobKey, job: Job, server: int, whole: bool, now: float) -> None:
+    def _send(self, server: int, question: Vouch | Sync, now: float) -> int:
         number, self._next_number = self._next_number, self._next_number % NUMBER_MAX + 1
+        self._in_flight.sent(server, number, now)
+        self.outgoing.append((server, question.pack(number)))
+        return number
+
+    def _ask(self, key: JobKey, job: Job, server: int, whole: bool, now: float) -> None:
+        number = self._send(server, job.question(whole), now)
         self._numbers[number] = (key, server)
         job.numbers.append(number)
         job.asked |= 1 << server
         job.asked_whole |= int(whole) << server
         job.pending[server] = now
-        self.outgoing.append((server, job.question(whole).pack(number)))
+
+    def _in_transit(self, job: Job) -> int:
+        """Return the bit mask of the peers whose replies for a job may be on their way."""
+        asked = [(self._numbers[number][1], number) for number in job.numbers if number in self._numbers]
+        return mask_of([server for server, number in asked if self._in_flight.has(server, number)])
 
     def tick(self, now: float) -> Iterator[Finished]:
         """Replace peers whose replies are overdue, abort jobs that have timed out, and yield the jobs that end."""
+        if not self._jobs:
+            return
+        for server in range(self._quorums.n):
+            if self._in_flight.quiet_s(server, now) >= ANSWER_WAIT_S and self._in_flight.take_ping(server, now):
+                self._send(server, Vouch(PING_OBJECT, ZERO_TIMESTAMP), now)
+        allowed_s = self._in_flight.allowed_s(now)
         for key, job in list(self._jobs.items()):
-            if now >= job.give_up:
+            coming = self._in_transit(job)
+            if now >= job.give_up + (allowed_s if coming else 0.0):
                 yield self._finish(key, job, success=False)
                 continue
-            overdue = job.overdue(now)
+            overdue = [s for s in job.overdue(now) if not coming >> s & 1 or now >= job.pending[s] + allowed_s]
             for server in overdue:
                 del job.pending[server]
                 self._late[server] = now + LATE_FOR_S
@@ -303,11 +332,12 @@ class Synchroniser:
                 if ended is not None:
                     yield ended
             else:
-                job.asked = 0
+                job.asked = coming
                 self._ask_enough(key, job, now)
 
     def unreachable(self, server: int, now: float) -> None:
         """Stop waiting for an unreachable peer and ask others immediately."""
+        self._in_flight.closed(server)
         self._late[server] = now + LATE_FOR_S
         for key, job in list(self._jobs.items()):
             if job.pending.pop(server, None) is not None:
@@ -317,6 +347,7 @@ class Synchroniser:
 
     def on_reply(self, server: int, number: int, reply: VouchReply | SyncReply, now: float) -> Finished | None:
         """Count a peer's reply.  Return the finished job if the reply ended it, else None."""
+        self._in_flight.answered(server, number, now)
         key, asked = self._numbers.get(number, (None, -1))
         job = None if key is None else self._jobs.get(key)
         if key is None or job is None or asked != server:

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from typing import Final
 
+from qunfs.protocol.model.in_flight import PING_OBJECT, InFlight
 from qunfs.protocol.model.messages import Begin, Recall, StatusQuery
 
 NUMBER_MAX: Final = 0xFFFFFFFF
@@ -14,10 +15,14 @@ ASK_AGAIN_S: Final = 0.25
 
 
 class Inquiry:
-    """Tracker of which peers were sent the current request, and when.  Replies to earlier requests do not count."""
+    """Tracker of which peers were sent the current request, and when.  Replies to earlier requests do not count.
 
-    def __init__(self) -> None:
-        self._number = 0
+    Requests with large replies need ``in_flight``, to which the caller reports replies.  None is repeated in transit.
+    """
+
+    def __init__(self, in_flight: InFlight | None = None) -> None:
+        self._in_flight = in_flight
+        self._number = self._last_number = 0
         self._asked: dict[int, float] = {}
 
     @property
@@ -27,8 +32,12 @@ class Inquiry:
 
     def begin_anew(self) -> None:
         """Start a new request, so that replies to the previous one are ignored."""
-        self._number = (self._number + 1) % INQUIRIES
+        self._number = self._new_number()
         self._asked.clear()
+
+    def _new_number(self) -> int:
+        self._last_number = (self._last_number + 1) % INQUIRIES
+        return self._last_number
 
     def ask(
         self,
@@ -38,9 +47,18 @@ class Inquiry:
         patience_s: float = ASK_AGAIN_S,
     ) -> list[tuple[int, bytes]]:
         """Return the (server, payload) pairs to send, skipping servers asked within the last ``patience_s``."""
-        due = [server for server in servers if self._asked.get(server, -patience_s) + patience_s <= now]
-        self._asked.update(dict.fromkeys(due, now))
-        return [(server, question.pack(self._number)) for server in due]
+        sends, in_flight = [], self._in_flight
+        for server in [server for server in servers if self._asked.get(server, -patience_s) + patience_s <= now]:
+            if in_flight is None or server not in self._asked or not in_flight.has(server, self._number):
+                request, number, self._asked[server] = question, self._number, now
+            elif in_flight.take_ping(server, now):
+                request, number = Recall(0, 1, (PING_OBJECT,)), self._new_number()
+            else:
+                continue
+            sends.append((server, request.pack(number)))
+            if in_flight is not None:
+                in_flight.sent(server, number, now)
+        return sends
 
     def expects(self, server: int, number: int) -> bool:
         """Return whether a server's reply with this number answers the current request."""

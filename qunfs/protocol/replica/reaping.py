@@ -14,9 +14,10 @@ from typing import Final
 from qunfs.protocol.model.classify import proven
 from qunfs.protocol.model.errors import ObjectDamaged
 from qunfs.protocol.model.history import ObjectHistorySet, ReplicaHistory
+from qunfs.protocol.model.in_flight import InFlight
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.model.messages import Recall, RecallReply
-from qunfs.protocol.model.quorum import QuorumSystem, mask_of
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 from qunfs.protocol.replica.acceptance import based_on_head, prove_elsewhere
 from qunfs.protocol.replica.peer_requests import INQUIRIES
 from qunfs.protocol.replica.reaping_rule import RemovalReports, due_before, is_closed, is_due
@@ -34,7 +35,7 @@ _FULL_SCAN_EVERY: Final = 24
 _FULL_SCAN_PAUSE_S: Final = 0.5
 """Pause between pages in a scan of all objects.  A million objects take two hours."""
 _REPLY_TIMEOUT_S: Final = 2.0
-"""Timeout for peer replies.  Until a peer that missed it replies again, it is awaited only to complete a quorum."""
+"""Minimum timeout for peer replies.  Until a peer that missed it replies again, it is awaited only for a quorum."""
 
 
 class _ObjectScan:
@@ -69,6 +70,7 @@ class RemovedObjectReaper:
         self._asked_at = 0.0
         self._replies: dict[int, RecallReply] = {}
         self._late = 0
+        self.in_flight = InFlight(quorums)
         self._is_counted = False
         """True while the running scans for objects to reap have yet to be counted in ``passes``."""
         self.passes = 0
@@ -147,12 +149,16 @@ class RemovedObjectReaper:
         self._asked_at = now
         self._replies.clear()
         question = Recall(0, PAGE, self._page).pack(INQUIRIES + self._number)
-        self.outgoing += [(server, question) for server in range(self._quorums.n) if server != self._server]
+        for server in servers_of(self._others):
+            self.in_flight.sent(server, INQUIRIES + self._number, now)
+            self.outgoing.append((server, question))
 
     def _has_enough_replies(self, now: float) -> bool:
         replied = mask_of(list(self._replies))
         is_quorum = self._quorums.contains_quorum(replied | 1 << self._server)
-        return (is_quorum and not self._others & ~replied & ~self._late) or now >= self._asked_at + _REPLY_TIMEOUT_S
+        if is_quorum and not self._others & ~replied & ~self._late:
+            return True
+        return now >= self._asked_at + max(_REPLY_TIMEOUT_S, self.in_flight.allowed_s(now))
 
     # ---- evaluating replies
 

@@ -15,6 +15,7 @@ from typing import Final
 
 from qunfs.protocol.model.errors import ObjectBuried, ObjectDamaged
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory
+from qunfs.protocol.model.in_flight import InFlight
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import TOMBSTONE, Recall, RecallReply
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
@@ -117,7 +118,8 @@ class Learning:
         self._pages = 0
         """Number of pages processed since the progress was last persisted."""
         self._hosts = 0
-        self._inquiry = Inquiry()
+        self._in_flight = InFlight(quorums)
+        self._inquiry = Inquiry(self._in_flight)
         self._recalls: dict[int, RecallReply] = {}
         self._quorum_since = -1.0
         """Time at which a quorum had replied to the current request, or -1."""
@@ -235,8 +237,9 @@ class Learning:
                 return
             self._take_page()
 
-    def told(self, server: int, number: int, reply: RecallReply) -> None:
+    def told(self, server: int, number: int, reply: RecallReply, now: float = 0.0) -> None:
         """Record a peer's reply with object histories, if it answers the current request."""
+        self._in_flight.answered(server, number, now)
         is_as_asked = self._ids or not reply.histories or reply.histories[0][0] > self.learnt_to
         if self._inquiry.expects(server, number) and reply.known and is_as_asked:
             self._recalls[server] = reply

@@ -180,7 +180,7 @@ class Beginning:
     ) -> None:
         """Handle a peer's reply to a startup or rebuild request."""
         if isinstance(reply, RecallReply):
-            self.learning.told(server, number, reply)
+            self.learning.told(server, number, reply, now)
         elif isinstance(reply, StatusReply):
             if self._status_inquiry.expects(server, number):
                 self._whole_until[server] = now + _WHOLE_FOR_S if _is_whole(reply) else 0.0

@@ -476,6 +476,7 @@ class Replica:
     def unreachable(self, server: int, now: float) -> list[Send]:
         """Handle a lost or failed connection to a peer by redirecting its pending requests to other peers."""
         self._sync.unreachable(server, now)
+        self._burial.in_flight.closed(server)
         self._common_clock.unreachable(server, now)
         return self._outgoing()
 
@@ -945,6 +946,7 @@ class Replica:
             self._lives.told(origin.principal, number == WANTS_REPLY, reply.numbers, now, wall_ns)
             return self._outgoing()
         if isinstance(reply, RecallReply) and number >= INQUIRIES:
+            self._burial.in_flight.answered(origin.principal, number, now)
             return self._bury(now, wall_ns) if self._burial.told(origin.principal, number, reply) else []
         if isinstance(reply, BeginReply | RecallReply | StatusReply):
             if self._life is not None:

@@ -67,6 +67,7 @@ def first_asked_after_pauses(pauses, times):
         asked.add(tuple(sorted(phase.asked)))
         rpc.tick(second + PROBE_MIN_S + USUAL_S)
         for pause, server in sorted((pause, server) for server, pause in enumerate(pauses)):
+            rpc.tick(second + pause)
             rpc.receive(server, BODY_HEADER.pack(Type.UPDATE_REPLY, phase.number, 1) + b"\0", second + pause)
         rpc.cancel(phase)
     return asked

@@ -163,12 +163,12 @@ def test_silent_servers_are_asked_again_and_others_too(talk: Talk) -> None:
     """All of the preferred quorum are asked, then the rest; who has said nothing is asked again, for ever."""
     asked: list[int] = []
     talk.append((B,), fresh=(B,))
-    for _ in range(40):
+    for _ in range(80):
         outgoing, talk.client.rpc.outgoing = talk.client.rpc.outgoing, []
         asked += [server for server, _ in outgoing]
         talk.pass_time()
     assert asked[:5] == [1, 2, 3, 4, 5]
-    assert set(asked[:7]) >= {0}
+    assert asked[5:11] == [1, 2, 3, 4, 5, 0], "pings come first, since the client's own link may be slow"
     assert all(asked.count(server) > 2 for server in range(6))
 
 

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from qunfs.protocol.model.history import ZERO, ZERO_TIMESTAMP, method
+from qunfs.protocol.model.in_flight import _SILENT_S, PING_OBJECT
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Sync, SyncReply, Vouch, VouchReply, rows_digest
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
@@ -40,7 +41,8 @@ def _asked(sync: Synchroniser) -> Asked:
     for server, payload in outgoing:
         number, question = parse_to_server_untrusted(payload, 0)
         assert isinstance(question, Sync | Vouch)
-        asked.append((server, number, question))
+        if question.obj != PING_OBJECT:
+            asked.append((server, number, question))
     return asked
 
 
@@ -84,7 +86,7 @@ def test_a_late_reply_to_one_question_is_no_vote_on_the_next(sync: Synchroniser,
     sync.want_version(OBJ, TARGET, 0b111110, b"", 0.0)
     host = _host()
     first = _asked(sync)
-    assert list(sync.tick(ANSWER_WAIT_S + 0.01)) == []
+    sync.unreachable(first[1][0], 0.1)
     first += _asked(sync)
     assert len(first) >= 3
     for server, number, question in first[:2]:
@@ -123,14 +125,13 @@ def test_a_version_that_nobody_has_is_given_up_at_once(sync: Synchroniser) -> No
     assert not finished.success
 
 
-def test_silent_hosts_are_replaced_and_at_last_given_up(sync: Synchroniser) -> None:
+def test_more_silent_hosts_than_may_fail_mean_a_slow_link_but_are_at_last_given_up(sync: Synchroniser) -> None:
     sync.want_version(OBJ, TARGET, 0b1110, b"", 0.0)
     asked = {server for server, _, _ in _asked(sync)}
     assert len(asked) == 2
-    assert list(sync.tick(ANSWER_WAIT_S + 0.01)) == []
-    asked |= {server for server, _, _ in _asked(sync)}
-    assert len(asked) == 4
-    (finished,) = sync.tick(GIVE_UP_S + 0.01)
+    assert list(sync.tick(GIVE_UP_S + 0.01)) == []
+    assert _asked(sync) == []
+    (finished,) = sync.tick(_SILENT_S)
     assert not finished.success
 
 
@@ -291,7 +292,7 @@ def test_a_large_state_that_never_ends_leaves_nothing() -> None:
             sync.on_reply(server, number, answer_sync(host, question, SMALL), 0.0)
         store.checkpoint()
     assert list(rows.scan(b"s", b"t"))
-    (finished,) = sync.tick(GIVE_UP_S + 0.01)
+    (finished,) = sync.tick(_SILENT_S)
     assert not finished.success
     assert not store.has_version(OBJ, TARGET)
     store.checkpoint()

@@ -1,0 +1,105 @@
+"""Track which requests are still on their way (protocol.md, "Slow servers and links").
+
+A connection delivers in order.  So a request or its reply may be in transit until a later request has been answered,
+and repeating it earlier would only fill the link.  If there is no later request, the sender makes a tiny one, a *ping*.
+"""
+
+import math
+from typing import Final
+
+from qunfs.protocol.model.quorum import QuorumSystem
+
+PING_OBJECT: Final = 1
+"""The object that pings ask about.  It need not exist."""
+_PING_EVERY_S: Final = 0.25
+_SLOWER_MAX: Final = 2
+"""A server is late once it takes this many times as long as a correct one."""
+_REMEMBERED_TIMES: Final = 8
+"""A long wait counts for this multiple of its length, since quick replies to small requests say nothing of a link."""
+_SILENT_S: Final = 30.0
+"""Silence after which a server's wait no longer excuses others, so that waiting ends even if too many servers hang."""
+_REQUESTS_MAX: Final = 4096
+
+
+class _Link:
+    """The open requests to one server, and its recent waits."""
+
+    def __init__(self) -> None:
+        self.sent: dict[int, float] = {}
+        """Map from request number to send time, oldest first."""
+        self.quiet_from = self.longest_s = self.longest_until = 0.0
+        self.pinged_at = -math.inf
+
+    def age_s(self, now: float) -> float:
+        return now - next(iter(self.sent.values()), now)
+
+    def wait_s(self, now: float) -> float:
+        """Return the longest recent or present wait for a reply."""
+        recent_s = self.longest_s if now < self.longest_until else 0.0
+        return max(recent_s, self.age_s(now)) if now < self.quiet_from + _SILENT_S else recent_s
+
+
+class InFlight:
+    """One sender's requests that may still be in transit."""
+
+    def __init__(self, quorums: QuorumSystem) -> None:
+        self._quorums = quorums
+        self._links = [_Link() for _ in range(quorums.n)]
+
+    def sent(self, server: int, number: int, now: float) -> None:
+        """Record a request."""
+        link = self._links[server]
+        if not link.sent:
+            link.quiet_from = now
+        elif len(link.sent) >= _REQUESTS_MAX:
+            del link.sent[next(iter(link.sent))]
+        link.sent[number] = now
+
+    def answered(self, server: int, number: int, now: float) -> None:
+        """Record a reply.  The server has then answered, deferred or dropped all earlier requests."""
+        link = self._links[server]
+        sent_at = link.sent.get(number)
+        if sent_at is None:
+            return
+        if len(link.sent) == 1:
+            link.sent.clear()
+        while number in link.sent:
+            del link.sent[next(iter(link.sent))]
+        link.quiet_from = now
+        if now - sent_at >= link.longest_s or now >= link.longest_until:
+            link.longest_s = now - sent_at
+            link.longest_until = now + min(_SILENT_S, _REMEMBERED_TIMES * link.longest_s)
+
+    def closed(self, server: int) -> None:
+        """Forget the requests on a connection that has closed."""
+        self._links[server].sent.clear()
+
+    def has(self, server: int, number: int) -> bool:
+        """Return whether a request or its reply may still be in transit."""
+        return number in self._links[server].sent
+
+    def age_s(self, server: int, now: float) -> float:
+        """Return the age of the oldest request to a server that may be in transit, or 0."""
+        return self._links[server].age_s(now)
+
+    def quiet_s(self, server: int, now: float) -> float:
+        """Return how long a server has had open requests without answering any."""
+        link = self._links[server]
+        return now - link.quiet_from if link.sent else 0.0
+
+    def take_ping(self, server: int, now: float) -> bool:
+        """Return whether to ping a server now.  The interval grows with its wait."""
+        link = self._links[server]
+        if now < link.pinged_at + max(_PING_EVERY_S, min(_SILENT_S, self.quiet_s(server, now)) / 8):
+            return False
+        link.pinged_at = now
+        return True
+
+    def allowed_s(self, now: float) -> float:
+        """Return how long a reply may take, judging by a wait that more servers share than can be faulty."""
+        servers = 0
+        for wait_s, server in sorted([(link.wait_s(now), s) for s, link in enumerate(self._links)], reverse=True):
+            servers |= 1 << server
+            if self._quorums.exceeds_faulty(servers):
+                return _SLOWER_MAX * wait_s
+        return 0.0
