@@ -178,12 +178,20 @@ class MaintenanceRunner:
         return status
 
     async def _ask(self, server: int, chore: Chore) -> ReplicaStatus:
-        until = trio.current_time() + self._wait_s / 2
-        while (status := await self._core.server_status(server, _REPLY_TIMEOUT_S, chore)) is None:
-            may_be_busy = cause_of(self._core.why_unreached().get(server)) == "time-out"
-            if server in self.left or not may_be_busy or trio.current_time() > until:
-                raise _Skipped(self._no_reply_reason(server))
-            self._show(f"waiting for replica {server}, which does not answer")
+        async def cancel_if_down() -> None:
+            await trio.sleep(_REPLY_TIMEOUT_S)
+            while cause_of(self._core.why_unreached().get(server)) == "time-out":
+                self._show(f"waiting for replica {server}, which does not answer")
+                await trio.sleep(_REPLY_TIMEOUT_S)
+            nursery.cancel_scope.cancel()
+
+        status, timeout_s = None, _REPLY_TIMEOUT_S if server in self.left else self._wait_s / 2
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cancel_if_down)
+            status = await self._core.server_status(server, timeout_s, chore)
+            nursery.cancel_scope.cancel()
+        if status is None:
+            raise _Skipped(self._no_reply_reason(server))
         self.statuses[server] = ReplicaStatus(status)
         return self.statuses[server]
 

@@ -17,6 +17,7 @@ from qunfs.cluster import Cluster, fork_check
 from qunfs.cluster.credentials import superuser_of
 from qunfs.driver.client import QuClient
 from qunfs.driver.registers import Registers, open_registers
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.fsck.findings import Fault, Kind, Report
 from qunfs.health import proofs
 from qunfs.health.replicas import as_suspect, of_blocks
@@ -83,10 +84,10 @@ async def as_job(survey: ReferenceScan, client: str, job: str, dry_run: bool = F
 
 @asynccontextmanager
 async def impatient(blocks: BlockClient, wait: float) -> AsyncIterator[None]:
-    """Abort the ``with`` block with LocalError if a request waits more than ``wait`` seconds for block servers."""
+    """Abort the ``with`` block with LocalError if requests to block servers stall for ``wait`` seconds."""
 
     async def watch() -> None:
-        while (waiting := blocks.waiting(wait)) is None:  # noqa: ASYNC110 - there is no event to wait for
+        while (waiting := blocks.stalled(wait)) is None:  # noqa: ASYNC110 - there is no event to wait for
             await trio.sleep(0.5)
         raise LocalError(f"{waiting}; a longer --wait may help; {ways_out(blocks.cluster.directory)}")
 
@@ -98,7 +99,7 @@ async def impatient(blocks: BlockClient, wait: float) -> AsyncIterator[None]:
 
 async def note_success(cluster: Cluster, client: str, job: str, began: float) -> None:
     """Record a manual gc or scrub as if the upkeep scheduler had run it.  On failure, its next run comes sooner."""
-    with trio.move_on_after(_POST_S), suppress(QunfsError):
+    with move_on_if_stalled(_POST_S), suppress(QunfsError):
         async with open_registers(cluster, client=client) as registers:
             await job_records.note_end(registers, job, client, began)
 
@@ -114,7 +115,7 @@ async def post_scrub(
     suspects = suspects_to_tell(as_suspect(of_blocks(finding)) for finding in findings)
     fields = {"blocks": done.blocks, "short": done.short, "lost_files": len(done.lost), "quick": quick}
     fields["damaged_snapshots"] = len(done.damaged_snapshots)
-    with trio.move_on_after(_POST_S), suppress(QunfsError):
+    with move_on_if_stalled(_POST_S), suppress(QunfsError):
         async with open_registers(blocks.cluster, client=client) as registers:
             await notices.post(registers, scrubbing.REGISTER, client, {**fields, "suspects": suspects})
         return
@@ -128,7 +129,7 @@ async def _last_scrub(registers: Registers) -> notices.Notice:
 async def post_losses(cluster: Cluster, client: str, losses: Mapping[str, int]) -> None:
     """Raise counts in the published result of the last scrub, so that status shows them until the next one."""
     if any(map(losses.get, _LOSSES)):
-        with trio.move_on_after(_POST_S), suppress(QunfsError):
+        with move_on_if_stalled(_POST_S), suppress(QunfsError):
             async with open_registers(cluster, client=client) as registers:
                 last = await _last_scrub(registers)
                 fields = {name: last.get(name, kind()) for name, kind in scrubbing.NOTICE.items()}
@@ -141,7 +142,7 @@ async def carry_losses(old: Cluster, new: Cluster, client: str) -> None:
     assert old.resize is not None
     # The old servers admit only the key that has sealed them.  The other clients are needed to verify signatures.
     sealed = replace(old, clients=(old.resize.seal, *old.clients), stamp=None)
-    with trio.move_on_after(_POST_S), suppress(QunfsError):
+    with move_on_if_stalled(_POST_S), suppress(QunfsError):
         async with open_registers(sealed, client=old.resize.seal.name) as registers:
             last = await _last_scrub(registers)
         await post_losses(new, client, {name: last.get(name, 0) for name in ("blocks", *_LOSSES)})
@@ -149,7 +150,7 @@ async def carry_losses(old: Cluster, new: Cluster, client: str) -> None:
 
 async def post_collected(cluster: Cluster, client: str, done: garbage_collection.GcResult) -> None:
     """Publish for ``qunfs status`` how many bytes only snapshots retain, in a shared register on the replicas."""
-    with trio.move_on_after(_POST_S), suppress(QunfsError):
+    with move_on_if_stalled(_POST_S), suppress(QunfsError):
         async with open_registers(cluster, client=client) as registers:
             await notices.post(registers, garbage_collection.REGISTER, client, {"bytes": done.pinned_bytes(cluster.b)})
 

@@ -12,6 +12,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, ftype3, nfsstat3
 from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.errors import LocalError
+from qunfs.scan.stragglers import deadline_for_rest
 from qunfs.scan.walk import SUPERUSER
 
 ANSWER_S: Final = 3.0
@@ -104,10 +105,11 @@ class LockAdmin:
 
         Return each claim, and whether its holder has replied.
         """
+        began = trio.current_time()
         (view,) = await self._claims.look_at([obj], SUPERUSER)
         asked = [(await self._claims.ask(obj, claim, SUPERUSER)).named(claim.name) for claim in view.claims]
         numbers = {claim.name: claim.asked for claim in asked if claim is not None}
-        deadline = trio.current_time() + ANSWER_S
+        deadline = deadline_for_rest(began, ANSWER_S)  # A holder needs about as many round trips to answer.
         while True:
             (view,) = await self._claims.look_at([obj], SUPERUSER)
             claims = [(claim, claim.answered >= numbers.get(claim.name, 0)) for claim in view.claims]

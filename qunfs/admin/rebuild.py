@@ -95,7 +95,7 @@ async def await_ready(
     rebuilt, heard = 0, trio.current_time()
     litter, others = AbandonedRecords(core, quorums), [other for other in range(quorums.n) if other != server]
     while True:
-        if (answer := await core.server_status(server)) is None:
+        if (answer := await core.server_status(server, SILENT_S_MAX)) is None:
             if trio.current_time() - heard > SILENT_S_MAX:
                 raise LocalError(f"server {server} does not answer: start it, or see its log")
         elif (status := ReplicaStatus(answer)).has_deleted_files:

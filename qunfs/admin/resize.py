@@ -318,7 +318,7 @@ class ResizeRun:
 
 @asynccontextmanager
 async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> AsyncIterator[_ServerSetConnections]:
-    """Connect to old or new servers with the resize command's client ``key``.  Raises LocalError after long waits."""
+    """Connect to old or new servers with the resize command's client ``key``.  Raises LocalError if they stall."""
     cluster = as_key(cluster, key)
     core = QuClient(cluster, key, REGISTRY, OBJECTS_KEPT)
     core.use_view(View.REPLICAS)
@@ -327,7 +327,7 @@ async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> As
     async def keep(driver: ClientNetworkDriver[Any], task_status: trio.TaskStatus[None]) -> None:
         async with driver.running(connect_s=0.0 if driver is core else 1.0):
             task_status.started()
-            while (waiting := driver.waiting(SILENT_MAX_S)) is None:  # noqa: ASYNC110 - there is no event to wait for
+            while (waiting := driver.stalled(SILENT_MAX_S)) is None:  # noqa: ASYNC110 - there is no event to wait for
                 await trio.sleep(1.0)
         raise LocalError(f"{'new' if cluster.is_new_set else 'old'} servers: {waiting}")
 

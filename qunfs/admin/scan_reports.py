@@ -13,14 +13,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-import trio
-
 from qunfs.base.formatting import counted
 from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
 from qunfs.cluster import Cluster
 from qunfs.cluster.credentials import credentials_of
 from qunfs.cluster.model import FIRST_KEY
 from qunfs.driver.client import QuClient
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.health.status_queries import ANSWER_SECONDS_MAX, with_client
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.codes import nfsstat3
@@ -143,7 +142,7 @@ def still_noted(cluster: Cluster, client: str | None, files: Sequence[FileWithDa
 
     async def ask(core: QuClient) -> list[FileWithDataLoss]:
         service, who = MetadataService(core, cluster.n, secrets.randbits), credentials_of(cluster.client(client))
-        with trio.move_on_after(ANSWER_SECONDS_MAX), suppress(QunfsError):
+        with move_on_if_stalled(ANSWER_SECONDS_MAX), suppress(QunfsError):
             present = await service.attributes_of(who, {one.obj for one in files})
             return [one._replace(loss=now.loss) for one in files if (now := present[one.obj]) and now.loss]
         return list(files)

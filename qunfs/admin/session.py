@@ -49,7 +49,7 @@ def run_as(
             nursery.start_soon(cancel_on_signal, nursery.cancel_scope, signal.SIGINT, signal.SIGTERM)
             service = MetadataService(core, loaded.n, secrets.randbits)
             await read_root(core, service, credentials_of(core.principal), wait, on_progress)
-            nursery.start_soon(_fail_when, lambda: core.waiting(timeout_s) is not None, core, timeout_s)
+            nursery.start_soon(_fail_when, lambda: core.stalled(timeout_s) is not None, core, timeout_s)
             try:
                 result = await work(core, service)
             finally:

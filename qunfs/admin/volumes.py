@@ -12,6 +12,7 @@ from qunfs.admin.session import run_as
 from qunfs.cluster import Client, Cluster
 from qunfs.cluster.credentials import credentials_of
 from qunfs.driver.client import QuClient, no_quorum, open_client
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
@@ -82,7 +83,7 @@ def volume_paths(cluster: Cluster) -> dict[int, str | None]:
     volumes, paths = {one.volume for one in cluster.clients if one.volume}, dict[int, str | None]()
 
     async def find(admin: str) -> None:
-        with trio.move_on_after(_PATHS_WAIT_S):
+        with move_on_if_stalled(_PATHS_WAIT_S):
             async with open_client(cluster, admin, REGISTRY, follows=False) as core:
                 service, names = MetadataService(core, cluster.n, secrets.randbits), dict[int, str]()
                 if no_quorum(cluster.quorums, core.why_unreached()) is None:

@@ -174,14 +174,14 @@ def _print_overview(view: ClusterView, found: Sequence[Problem], suspected: Sequ
     states |= {one.server: one.code.name.lower().replace("_", " ") for one in reversed(found)}
     cells = []
     for server, row in enumerate(view.rows):
-        state = states.get(server, row["state"]) if row["state"] == "running" else row["state"]
+        state = states.get(server, "slow" if row["slow"] else "running") if row["state"] == "running" else row["state"]
         replica, blocks = view.status.replicas.get(server), view.blocks.get(server)
         disks = [(blocks.usage.bytes, blocks.usage.free)] if blocks and blocks.usage else []
         if replica and "bytes_free" in replica.values:
             disks.append((int(replica.count("bytes_used")), int(replica.count("bytes_free"))))
         space = (size(sum(one[0] for one in disks)), size(min(one[1] for one in disks))) if disks else (None, None)
-        cells.append((server, row["address"], state, _duration(row.get("uptime_s")), *space))
-    print(*columns(("server", "address", "state", "up", "used", "free"), cells, texts=3, needed=6), "", sep="\n")
+        cells.append((server, row["address"], state, _duration(row.get("uptime_s")), *space, _round_trip(row)))
+    print(*columns(("server", "address", "state", "up", "used", "free", "rtt"), cells, texts=3, needed=7), "", sep="\n")
     if what_is_missing(view.status):
         return
     for one in view.mounts:
@@ -258,6 +258,10 @@ def _print_table(rows: Sequence[Row]) -> None:
     out = console()
     for line, style in zip(columns(heads, cells, texts=5, needed=4), styles, strict=True):
         out.out(line, style=style)
+
+
+def _round_trip(row: Row) -> str | None:
+    return None if row["round_trip_s"] is None else f"{1000 * row['round_trip_s']:.0f} ms"
 
 
 def _duration(seconds: float | None) -> str:

@@ -27,6 +27,7 @@ from qunfs.cluster import FILE_NAME, Cluster, fork_check, load
 from qunfs.cluster.credentials import superuser_of
 from qunfs.driver.client import QuClient
 from qunfs.driver.registers import Registers, open_registers
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.fsck.findings import FINDINGS_MAX
 from qunfs.fsck.removed_objects import end_nameless
 from qunfs.health import collect as health
@@ -252,7 +253,7 @@ async def _scrub(survey: ReferenceScan, client: str, registers: Registers, quick
 def _with_registers(cluster: Cluster, client: str, work: Callable[[Registers], Awaitable[T]]) -> T:
     async def run() -> T:
         async with open_registers(cluster, client=client) as registers:
-            with trio.move_on_after(_WAIT_S):
+            with move_on_if_stalled(_WAIT_S):
                 return await work(registers)
         raise LocalError("too few replicas answer; see: qunfs status")
 

@@ -6,6 +6,7 @@ cluster.toml.
 * ``client`` has ``QuClient`` and ``open_client``, for queries and updates.
 * ``holder`` has ``LeaseHoldingClient``, a ``QuClient`` with delegations and write-back for mounts.
 * ``registers`` has ``Registers`` and ``open_registers``, for read/write registers.
+* ``timeouts`` has ``move_on_if_stalled``, with which commands and jobs wait for any of these.
 
 The other modules are small helpers for clocks, polling, observers and resizes.
 """

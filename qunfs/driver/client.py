@@ -13,6 +13,7 @@ import trio
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.driver.base import ClientNetworkDriver, log
 from qunfs.driver.observing import CompletedOperation, Observer, tell
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.driver.wall_clock import WALL
 from qunfs.net.connection import Connection
 from qunfs.protocol.client.context import Question
@@ -249,9 +250,14 @@ class QuClient(ClientNetworkDriver[Client]):
         return self._files
 
     async def ask(self, server: int, question: Question, timeout_s: float) -> Reply | None:
-        """Send a request to one server and return its reply, which may be a lie, or None after the timeout."""
-        with trio.move_on_after(timeout_s), suppress(Moved):
-            reply: Reply = await self._finish(self._client.submit_question(server, question, time.monotonic()))
+        """Send a request to one server and return its reply, which may be a lie, or None after the timeout.
+
+        The timeout is longer while the other servers, or the links to them, are slow too.
+        """
+        asked = time.monotonic()
+        with move_on_if_stalled(timeout_s, server), suppress(Moved):
+            reply: Reply = await self._finish(self._client.submit_question(server, question, asked))
+            self._links.replied(server, max(asked, self._reached.get(server, asked)), time.monotonic())
             return reply
         return None
 

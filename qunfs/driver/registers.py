@@ -10,6 +10,7 @@ import trio
 from qunfs.cluster import Cluster
 from qunfs.cluster.signatures import ClientSignatures
 from qunfs.driver.base import ClientNetworkDriver, log
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.registers.client import RegisterClient, Unsettled
 from qunfs.registers.messages import READ_ONLY, REFUSALS
@@ -69,7 +70,8 @@ class Registers(ClientNetworkDriver[RegisterClient]):
         """Wait until all servers have the pending writes.  Return the servers that still lack some at the timeout."""
         channels = self._client.channels
         last = channels.last
-        with trio.move_on_after(timeout_s):
+        with move_on_if_stalled(timeout_s):
+            self._links.watch()
             while channels.lacking(last):  # noqa: ASYNC110 - polling keeps acknowledgements cheap
                 await trio.sleep(_FLUSH_POLL_S)
         return channels.lacking(last)

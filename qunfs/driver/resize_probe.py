@@ -7,6 +7,7 @@ from secrets import randbelow
 from typing import Final
 
 from qunfs.cluster import Cluster
+from qunfs.driver.timeouts import LinkMonitor
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
@@ -18,7 +19,7 @@ _ANSWER_S: Final = 2.0
 class ResizeProbe:
     """A probe that connects to the new replicas of a resize to see whether they admit this client.
 
-    Handshakes are costly, so each check tries one replica, and the others only if that one admits the client.
+    Handshakes are costly, so each check tries one replica, and the others unless that one refuses.
     """
 
     def __init__(self, new: Cluster, name: str) -> None:
@@ -33,20 +34,21 @@ class ResizeProbe:
         self._admitting = []
         with closing(Reactor(self, self.cluster.client_tls(self._name), self.cluster.peers)) as reactor:
             self._connect(reactor, {next(self._server_cycle)})
-            if self._admitting and not self._is_proven():
-                self._connect(reactor, set(range(self.cluster.n)).difference(self._admitting))
+            if (self._admitting or self._awaited) and not self._is_proven():
+                self._connect(reactor, set(range(self.cluster.n)).difference(self._admitting, self._awaited))
         return self._is_proven()
 
     def _is_proven(self) -> bool:
         return self.cluster.quorums.exceeds_malevolent(mask_of(self._admitting))
 
     def _connect(self, reactor: Reactor, servers: set[int]) -> None:
-        self._awaited, until = set(servers), time.monotonic() + _ANSWER_S
+        self._awaited, began, links = set(servers), time.monotonic(), LinkMonitor()
         for server in servers:
             address = self.cluster.servers[server]
             reactor.dial(Peer("server", server), address.host, address.port, self.cluster.local_directory(server))
-        while self._awaited and not self._is_proven() and (left_s := until - time.monotonic()) > 0:
+        while self._awaited and not self._is_proven() and (left_s := links.left_s(began, _ANSWER_S)) > 0:
             reactor.poll(left_s)
+            links.sample(reactor, self.cluster.quorums, time.monotonic())
 
     def on_connected(self, connection: Connection) -> None:
         self._admitting.append(connection.peer.index)

@@ -10,6 +10,7 @@ import trio
 
 from qunfs.cluster import Cluster
 from qunfs.driver.registers import Registers
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.health.replicas import PROOF_FIELDS, Suspect, hearsay, identity_of
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.registers.variants import u_dissemination
@@ -30,11 +31,10 @@ async def collect(cluster: Cluster, client: str, incarnations: Sequence[int], se
     registers, found = Registers(cluster, u_dissemination(cluster.t), client), list[Suspect]()
 
     async def read(name: str) -> None:
-        with suppress(QunfsError):
+        with move_on_if_stalled(seconds), suppress(QunfsError):
             found.extend(hearsay(list((await _read(registers, name, incarnations)).values()), f"client {name}"))
 
     async with registers.running(connect_s=0), trio.open_nursery() as nursery:
-        nursery.cancel_scope.deadline = trio.current_time() + seconds
         for one in cluster.clients:
             nursery.start_soon(read, one.name)
     return sorted(found, key=lambda one: one["told_by"])

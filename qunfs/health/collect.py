@@ -14,6 +14,7 @@ from qunfs.blocks.encryption import ContentsCipher
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
 from qunfs.driver.registers import open_registers
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.health import accusations, direct_queries, proofs
 from qunfs.health.probe import run_probe
 from qunfs.health.replicas import CLOSED, SEALED, ClusterStatus, cut_off, require_admitted, suspects, what_is_missing
@@ -103,7 +104,7 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
             view.accusations = await accusations.collect(cluster, client, incarnations, seconds)
         if client is not None and cluster.client(client).may_act_for_root and (listings := view.snapshots()):
             try:
-                with trio.move_on_after(seconds):
+                with move_on_if_stalled(seconds):
                     await _inspect_snapshots(view, client, listings)
             except* QunfsError:  # A missing root directory or a resize causes this; both are reported anyway.
                 pass
@@ -177,16 +178,15 @@ async def _read_records(cluster: Cluster, client: str, seconds: float, found: Pu
     unread = {one.name for one in cluster.clients if one.rights == "rw"}
 
     async def read_mounts(name: str) -> None:
-        with suppress(QunfsError):
+        with move_on_if_stalled(seconds), suppress(QunfsError):
             listed = await mount_heartbeats.mounts_of(registers, name)
             found.mounts += [mount for mount in listed if not mount_heartbeats.is_here(cluster, mount)]
             unread.remove(name)
 
     async with open_registers(cluster, client=client) as registers, trio.open_nursery() as nursery:
-        nursery.cancel_scope.deadline = trio.current_time() + seconds
         for name in () if is_check else unread:
             nursery.start_soon(read_mounts, name)
-        with suppress(QunfsError):
+        with move_on_if_stalled(seconds), suppress(QunfsError):
             if scrub := await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0}):
                 found.scrub = {**scrub, "suspects": mount_heartbeats.suspects_in(scrub, cluster.n)}
             found.gc = await notices.read(registers, garbage_collection.REGISTER, garbage_collection.NOTICE) or None

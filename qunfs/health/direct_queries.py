@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from qunfs.blocks import messages
 from qunfs.cluster import Cluster
+from qunfs.driver.timeouts import LinkMonitor
 from qunfs.health.replicas import ClusterStatus, cause_of
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
@@ -18,7 +19,7 @@ from qunfs.protocol.model.messages import StatusQuery, StatusReply
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 
 TIMEOUT_S: Final = 3.0
-"""How long a server has to accept a connection, and then again to reply."""
+"""How long a server has to accept a connection, and then again to reply, unless the others are slow too."""
 
 
 def server_keys(cluster: Cluster) -> TlsIdentity | None:
@@ -61,7 +62,8 @@ def status_as(cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], secon
 
     calls = RequestBatch([StatusQuery().pack(1)], parse, seconds)
     calls.run(cluster, keys, servers, to_blocks=False)
-    return ClusterStatus(cluster, [next(iter(calls.replies[server]), None) for server in range(cluster.n)], calls.why)
+    answers = [next(iter(calls.replies[server]), None) for server in range(cluster.n)]
+    return ClusterStatus(cluster, answers, calls.why, calls.round_trips_s)
 
 
 class RequestBatch:
@@ -69,7 +71,11 @@ class RequestBatch:
 
     def __init__(self, requests: Sequence[bytes], parse: Callable[[int, bytes], Any], seconds: float) -> None:
         self._requests, self._parse, self._seconds = requests, parse, seconds or TIMEOUT_S
-        self._deadlines: dict[int, float] = {}
+        self._awaited: dict[int, float] = {}
+        """Map from each server that has yet to reply to the time at which it was dialled or, later, asked."""
+        self._links = LinkMonitor()
+        self.round_trips_s: dict[int, float] = {}
+        """Map from server to the time from the requests to its first reply."""
         self._undialled: list[int] = []
         self.connected_at: dict[int, float] = {}
         self.replies: defaultdict[int, list[Any]] = defaultdict(list)
@@ -80,10 +86,11 @@ class RequestBatch:
         """Send the requests, and wait until each server has replied, failed or timed out."""
         with closing(Reactor(self, keys, cluster.peers, messages.LIMITS if to_blocks else DEFAULT_LIMITS)) as reactor:
             self._undialled = sorted(servers)
-            self._deadlines = dict.fromkeys(self._undialled, time.monotonic() + self._seconds)
-            while (left_s := max(self._deadlines.values(), default=0.0) - time.monotonic()) > 0:
+            self._awaited = dict.fromkeys(self._undialled, time.monotonic())
+            while self._awaited and (left_s := self._links.left_s(max(self._awaited.values()), self._seconds)) > 0:
                 if not self._undialled:
                     reactor.poll(left_s)
+                    self._links.sample(reactor, cluster.quorums, time.monotonic())
                     continue
                 server = self._undialled.pop(0)
                 peer, address = Peer("server", server), cluster.servers[server]
@@ -91,26 +98,29 @@ class RequestBatch:
                     reactor.dial(peer, address.host, address.block_port, cluster.local_blocks_directory(server))
                 else:
                     reactor.dial(peer, address.host, address.port, cluster.local_directory(server))
-            self._deadlines.clear()
+            self._awaited.clear()
 
     def on_connected(self, connection: Connection) -> None:
         """Send the requests."""
         self.connected_at[connection.peer.index] = time.time()
-        self._deadlines[connection.peer.index] = time.monotonic() + self._seconds
+        self._awaited[connection.peer.index] = time.monotonic()
         for request in self._requests:
             connection.send(request)
 
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
         """Collect the replies."""
         for connection, payload in batch:
-            server = connection.peer.index
+            server, now = connection.peer.index, time.monotonic()
+            self._links.heard.add(server)
             try:
-                if server in self._deadlines and (reply := self._parse(server, payload)) is not None:
+                if server in self._awaited and (reply := self._parse(server, payload)) is not None:
                     self.replies[server].append(reply)
+                    self.round_trips_s.setdefault(server, now - self._awaited[server])
+                    self._links.replied(server, self._awaited[server], now)
             except MalformedMessage as error:
                 connection.close(f"malformed message: {error}")
             if len(self.replies[server]) == len(self._requests):
-                self._deadlines.pop(server, None)
+                self._awaited.pop(server, None)
 
     def on_closed(self, connection: Connection, reason: str) -> None:
         """Treat a lost connection like a failed one."""
@@ -120,5 +130,5 @@ class RequestBatch:
         """Record the failure and stop waiting for the server, or reconnect if only the handshake has timed out."""
         if cause_of(reason) == "time-out" and peer.index not in self.connected_at:
             self._undialled.append(peer.index)
-        elif self._deadlines.pop(peer.index, None) is not None:
+        elif self._awaited.pop(peer.index, None) is not None:
             self.why[peer.index] = reason

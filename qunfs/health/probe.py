@@ -14,6 +14,7 @@ from qunfs.cluster import Client, Cluster
 from qunfs.cluster.credentials import credentials_of, missing_volume
 from qunfs.cluster.model import is_keeper
 from qunfs.driver.client import QuClient, open_client
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.health import proofs
 from qunfs.health.replicas import cause_of, require_admitted
 from qunfs.health.view import ProbeResult
@@ -23,6 +24,8 @@ from qunfs.objects.ids import COUNTER_TYPE, DIRECTORY_TYPE, RESERVED_MAX, ROOT
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError, NoRoom
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call
+from qunfs.protocol.model.quorum import mask_of
+from qunfs.scan.stragglers import deadline_for_rest
 
 COUNTER: Final = RESERVED_MAX
 """Id of the counter object that all health probes increment.  Each temporary file would leave records behind."""
@@ -52,7 +55,7 @@ async def probe_names(core: QuClient, client: Client, seconds: float) -> str | N
     """Read the root, increment a counter and read it back.  Return the failure, if any.  Raises OperationRefused."""
     who, counter = credentials_of(client), ((COUNTER, COUNTER_TYPE),)
     step = "read"
-    with trio.move_on_after(seconds):
+    with move_on_if_stalled(seconds):
         (root,) = await core.query(query_call(who, "attr.getattr", client.volume or ROOT))
         if not parse_answer(root.value).ok:
             if client.volume:
@@ -76,14 +79,15 @@ async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[
     """Write and read a block at each block server, and return the failures by server.  Raises LocalError."""
     blocks = BlockClient(loaded, client.name)
     faults: dict[int, str | None] = dict.fromkeys(range(loaded.n), "time-out")
-    over_quota = []
+    over_quota, unfinished = [], set(faults)
+    block = _BLOCK + (os.urandom(16) if is_keeper(client) else b"")  # A client that may not delete reuses one block.
 
     async def probe(server: int) -> None:
-        with trio.move_on_after(seconds):
+        with move_on_if_stalled(seconds, server):
             # Retry, because the client's own timeouts may be shorter than ``seconds``.
-            while faults[server] == "time-out":
+            while faults[server] == "time-out" and trio.current_time() < began + seconds:
                 try:
-                    faults[server] = await _probe_server(blocks, server, is_keeper(client))
+                    faults[server] = await _probe_server(blocks, server, block)
                 except OSError as error:
                     is_silent = error.errno == errno.EHOSTUNREACH
                     reason = blocks.why_unreached().get(server)
@@ -91,8 +95,16 @@ async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[
                     if error.errno == errno.EDQUOT:
                         over_quota.append(server)
                     await trio.sleep(0.1)
+            if faults[server] is None and is_keeper(client):
+                with suppress(OSError):  # The next gc deletes what is left.
+                    await blocks.condemn(server, [name_of(block)], (await blocks.usage(server)).now_ns + 1)
+                    await blocks.delete(server, [name_of(block)], (await blocks.usage(server)).now_ns + 1)
+        unfinished.remove(server)
+        if not loaded.quorums.exceeds_faulty(mask_of(list(unfinished))):  # A liar must not get that time for each step.
+            scope.deadline = min(scope.deadline, max(began + seconds, deadline_for_rest(began, 0.0)))
 
     async with blocks.running(), trio.open_nursery() as nursery:
+        scope, began = nursery.cancel_scope, trio.current_time()
         for server in range(loaded.n):
             nursery.start_soon(probe, server)
     if len(over_quota) > loaded.b:
@@ -100,15 +112,11 @@ async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[
     return {server: fault for server, fault in faults.items() if fault}
 
 
-async def _probe_server(blocks: BlockClient, server: int, may_delete: bool) -> str | None:
-    """Probe one block server, and return the failure, if any.  A client that may not delete reuses one fixed block."""
+async def _probe_server(blocks: BlockClient, server: int, block: bytes) -> str | None:
+    """Write and read a block at one server, and return the failure, if any."""
     if (await blocks.usage(server)).free < SEALED_BYTES_MAX:
         return "disk full"
-    block = _BLOCK + (os.urandom(16) if may_delete else b"")
     name = name_of(block)
     await blocks.put_to(server, {name: block})
     (back,) = await blocks.get_from(server, [name])
-    if may_delete:
-        await blocks.condemn(server, [name], (await blocks.usage(server)).now_ns + 1)
-        await blocks.delete(server, [name], (await blocks.usage(server)).now_ns + 1)
     return "did not return the block that it took" if back is None else None

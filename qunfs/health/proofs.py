@@ -15,6 +15,7 @@ import trio
 from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.health.replicas import PROOF_FIELDS, Suspect, as_suspect, identity_of
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.evidence import Finding
@@ -72,7 +73,7 @@ async def share(core: QuClient) -> bool:
     is_done = False
     try:
         # Shield it, or a mount that ends just after it has found a proof would tell nobody.
-        with trio.CancelScope(deadline=trio.current_time() + _PUBLISH_S, shield=True):
+        with trio.CancelScope(shield=True), move_on_if_stalled(_PUBLISH_S):
             await accusations.publish(cluster, core.principal.name, incarnations, proofs)
             is_done = True
     except* (QunfsError, OSError):

@@ -35,6 +35,8 @@ REFUSED_S: Final = DEFAULT_LIMITS.client_time_window_ns / 1e9
 """Clock skew beyond which a correct replica refuses a client's updates."""
 WORTH_TELLING_S: Final = 5.0
 """Smallest clock skew that is reported.  Less could be just the delay of a busy machine's reply."""
+_SLOW_S: Final = 0.5
+"""Round trip above which a replica is shown as slow.  That is no fault."""
 STARTING: Final = "is starting, and waits until enough others have answered it"
 _CONNECTION_REFUSED: Final = os.strerror(errno.ECONNREFUSED)
 Suspect = dict[str, Any]
@@ -96,8 +98,14 @@ def require_admitted(cluster: Cluster, why: Mapping[int, str]) -> None:
 class ClusterStatus:
     """The status replies of all replicas.  ``why`` maps silent replicas to their connection errors, where known."""
 
-    def __init__(self, cluster: Cluster, answers: Answers, why: Mapping[int, str] | None = None) -> None:
-        self.cluster, self.why = cluster, dict(why or {})
+    def __init__(
+        self,
+        cluster: Cluster,
+        answers: Answers,
+        why: Mapping[int, str] | None = None,
+        round_trips_s: Mapping[int, float] | None = None,
+    ) -> None:
+        self.cluster, self.why, self._round_trips_s = cluster, dict(why or {}), round_trips_s or {}
         self.replicas = {
             server: ReplicaStatus(reported) for server, reported in enumerate(answers) if reported is not None
         }
@@ -161,6 +169,8 @@ class ClusterStatus:
             row |= {"server": server, "address": f"{address.host}:{address.port}", "pid": pid}
             if one is None and server in self.why:
                 row["reason"] = self.why[server]
+            row["round_trip_s"] = self._round_trips_s.get(server)
+            row["slow"] = self._round_trips_s.get(server, 0.0) > _SLOW_S
             row["cause"] = self.cause(server)
             row["unreached"] = [{"server": other, "cause": cause} for other, cause in self.unreached(server).items()]
             is_absent = pid is None and self.why.get(server, _CONNECTION_REFUSED).endswith(_CONNECTION_REFUSED)

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import msgpack
 import trio
 
-from qunfs.mirror.change_feed import ChangeFeedReader
+from qunfs.mirror.change_feed import SILENT_MAX_S, ChangeFeedReader
 from qunfs.mirror.copy_progress import UNCOPIED, CopyProgress
 from qunfs.objects.resize_methods import PAGE_BYTES
 from qunfs.protocol.client.context import Question
@@ -112,7 +112,7 @@ class Copier(ABC):
     async def _listen(self, source: ReplicaSource, patience_s: float, rests: float) -> None:
         async def ask(server: int, cursor: bytes) -> ChangeFeedPage | None:
             self._show("listing objects")
-            reply = await source.ask(server, ChangeFeedRequest(cursor), _ANSWER_S)
+            reply = await source.ask(server, ChangeFeedRequest(cursor), SILENT_MAX_S)
             return reply.news if isinstance(reply, ChangeFeedReply) else None
 
         await self.listener.listen(ask, patience_s, rests)

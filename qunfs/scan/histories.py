@@ -16,13 +16,14 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, Reply
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
+from qunfs.scan.stragglers import deadline_for_rest
 
 PATIENCE_S: Final = 10.0
 """Timeout for one request to a replica, after which a stopped or overloaded replica is skipped."""
 TOGETHER: Final = DEFAULT_LIMITS.queries_per_message_max
 """Maximum number of histories per request.  If all have the maximum length, they fill half a reply."""
 _AFTER_QUORUM_S: Final = 1.0
-"""Extra time that the remaining replicas get once a quorum has replied.
+"""Minimum extra time that the remaining replicas get once a quorum has replied.
 
 Without this limit, a liar could make every request take the whole of PATIENCE_S.
 """
@@ -64,10 +65,10 @@ async def histories_of(
             reaped[place] |= (result.code is Code.GONE) << server
         answered.append(server)
         if not patient and quorums.contains_quorum(mask_of(answered)):
-            scope.deadline = min(scope.deadline, trio.current_time() + _AFTER_QUORUM_S)
+            scope.deadline = min(scope.deadline, deadline_for_rest(began, _AFTER_QUORUM_S))
 
     async with trio.open_nursery() as nursery:
-        scope = nursery.cancel_scope
+        scope, began = nursery.cancel_scope, trio.current_time()
         for server in servers:
             nursery.start_soon(query, server)
     return [{} if quorums.exceeds_malevolent(mask) else one for one, mask in zip(shown, reaped, strict=True)]

@@ -20,12 +20,13 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 from qunfs.scan.histories import TOGETHER, Replicas, histories_of
 from qunfs.scan.object_lists import Census
+from qunfs.scan.stragglers import deadline_for_rest
 from qunfs.scan.walk import SUPERUSER
 
 _AT_ONCE: Final = 16
 """Maximum number of concurrent updates."""
 _SETTLE_S: Final = 5.0
-"""Time that replicas get to fetch missing versions before they are reported as still behind."""
+"""Minimum time that replicas get to fetch missing versions before they are reported as still behind."""
 _POLL_S: Final = 0.2
 
 Due = dict[int, int]
@@ -90,8 +91,9 @@ class LaggingReplicas:
 
     async def bring_up_to_date(self, due: Due, on_progress: Callable[[str], None]) -> Due:
         """Make the replicas fetch their missing versions, and return which replicas are still behind afterwards."""
+        began = trio.current_time()
         await refresh(self._core, due, lambda done, of: on_progress(f"bringing replicas up to date: {done} of {of}"))
-        until = trio.current_time() + _SETTLE_S
+        until = deadline_for_rest(began, _SETTLE_S)
         left = await self.still(due)
         while left and trio.current_time() < until:
             await trio.sleep(_POLL_S)

@@ -13,6 +13,7 @@ import trio
 
 from qunfs.blocks.encrypted_store import BlockStorage
 from qunfs.blocks.encryption import ContentsCipher
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.objects import state
 from qunfs.objects.codes import ftype3
@@ -125,8 +126,10 @@ class AllSnapshots(SnapshotReader):
 
     async def _read_root(self, snapshot: Snapshot) -> bytes:
         call = query_call(SUPERUSER, "fsck.rows", ROOT, (b"", 1))
-        with trio.fail_after(_OPEN_S):
+        with move_on_if_stalled(_OPEN_S) as timeout:
             reply = parse_answer((await SnapshotReader(self._servers, self._seal, *snapshot.top).query(call))[0].value)
+        if timeout.cancelled_caught:
+            raise trio.TooSlowError
         row: bytes | None = dict(reply.result[0]).get(state.ATTRIBUTES_ROW) if reply.ok else None
         if not row or not state.unpack_attributes(row).is_directory:
             raise MalformedSnapshot

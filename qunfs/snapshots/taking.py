@@ -87,7 +87,7 @@ def why_inconsistent(cluster: Cluster) -> str:
     if cluster.protocol < MIRRORS:
         remedy = "finish the upgrade (qunfs upgrade DIR --finish), or stop all writers and use --still"
     else:
-        remedy = "the replicas did not pause updates for long enough; try again later, or closer to the servers"
+        remedy = "the replicas did not pause updates for long enough; try again, and run upkeep near the servers"
     return f"it is not crash-consistent, so databases and repositories in it may be broken: {remedy}"
 
 

@@ -13,6 +13,7 @@ import trio
 
 from qunfs.cluster.model import is_keeper
 from qunfs.driver.registers import Registers
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.upkeep import notices
 from qunfs.upkeep.reference_scan import ReferenceScan
@@ -35,9 +36,9 @@ async def _read(
     return notice if notice and is_keeper(registers.cluster.client(notice["client"])) else None
 
 
-async def _post(registers: Registers, name: str, **fields: object) -> None:
+async def _post(registers: Registers, name: str, wait_s: float = 0.0, /, **fields: object) -> None:
     """Try to publish a notice.  A job goes on without it."""
-    with trio.move_on_after(_WAIT_S), suppress(QunfsError):
+    with move_on_if_stalled(wait_s or _WAIT_S), suppress(QunfsError):
         await notices.post(registers, name, registers.principal.name, fields)
 
 
@@ -53,7 +54,7 @@ class ScrubPosition:
 
     async def load(self) -> None:
         """Adopt the position of an unfinished scrub, if there is a valid one."""
-        with trio.move_on_after(_WAIT_S), suppress(QunfsError, ValueError):
+        with move_on_if_stalled(_WAIT_S), suppress(QunfsError, ValueError):
             shape = {"prefix": str, "paused_s": int, "unread": str}
             if saved := await _read(self.registers, _POSITION, shape, unread=""):
                 paused_s = saved["paused_s"] + max(0, int(time.time()) - saved["at"])
@@ -69,7 +70,7 @@ class ScrubPosition:
 
 async def undecryptable(registers: Registers) -> tuple[str, ...]:
     """Return hexadecimal prefixes that cover the blocks that the last full scrub could not decrypt."""
-    with trio.move_on_after(_WAIT_S), suppress(QunfsError):
+    with move_on_if_stalled(_WAIT_S), suppress(QunfsError):
         if saved := await _read(registers, _UNDECRYPTABLE, {"prefixes": str}):
             return tuple(saved["prefixes"].split())
     return ()
@@ -110,5 +111,5 @@ async def publishing(registers: Registers, job: str, survey: ReferenceScan) -> A
             yield
             nursery.cancel_scope.cancel()
     finally:
-        with trio.move_on_after(1.0, shield=True):
-            await _post(registers, name, step="", done=0, total=0)
+        with trio.CancelScope(shield=True):
+            await _post(registers, name, 1.0, step="", done=0, total=0)

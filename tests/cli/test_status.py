@@ -45,3 +45,13 @@ def test_odd_values_stop_neither_status_nor_top_nor_a_start(made, monkeypatch, c
     text = capsys.readouterr().out
     assert (text.count("operations run"), "\x1b" in text) == (3, False)
     assert status.has_run(3)
+
+
+def test_slow_servers_are_told_from_silent_ones(made, monkeypatch, capsys):
+    liar = HONEST | {"round_trip_s": 0.0, "slow": False}
+    status = ClusterStatus(made, [liar, *[HONEST] * 4, None], None, dict(enumerate([0.8, *[0.02] * 4])))
+    monkeypatch.setattr(direct_queries, "status_as", lambda *_: status)
+    monkeypatch.setattr(direct_queries, "TIMEOUT_S", 0.01)
+    status_view.tell_all(made.directory, None, as_json=True)
+    rows = [(row["round_trip_s"], row["slow"], row["cause"]) for row in json.loads(capsys.readouterr().out)["replicas"]]
+    assert rows == [(0.8, True, None), *[(0.02, False, None)] * 4, (None, False, "time-out")]

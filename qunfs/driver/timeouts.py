@@ -1,0 +1,152 @@
+"""Timeouts that tell slow servers and links from silent ones (docs/internals/architecture.md, "Timeouts").
+
+Only what several servers have in common lengthens a timeout, so that liars cannot.
+"""
+
+import math
+import socket
+import struct
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Final, NamedTuple
+
+import trio
+
+from qunfs.net.reactor import Reactor
+from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
+
+_ROUND_TRIPS: Final = 10
+"""Network round trips that a request may always take.  They cover a handshake, or an update with a repair."""
+_SLOWER_MAX: Final = 3
+"""How many times as long as the others a server may always take."""
+_SAMPLE_S: Final = 0.2
+_REPLY_KEPT_S: Final = 60.0
+_TCP_INFO: Final = struct.Struct("=68xI48xQQ")
+"""Three fields of ``struct tcp_info``: tcpi_rtt, tcpi_bytes_acked and tcpi_bytes_received."""
+
+
+@dataclass(eq=False, slots=True)
+class _Timeout:
+    scope: trio.CancelScope
+    seconds: float
+    server: int | None
+    since: float
+
+    def allow(self, seconds: float) -> None:
+        if self.seconds:
+            self.scope.deadline = max(self.scope.deadline, self.since + max(self.seconds, seconds))
+
+
+_current: Final[ContextVar[tuple[_Timeout, set["LinkMonitor"]] | None]] = ContextVar("timeout", default=None)
+
+
+@contextmanager
+def move_on_if_stalled(seconds: float, server: int | None = None) -> Iterator[trio.CancelScope]:
+    """Like ``trio.move_on_after``, but bound each request that the block makes through any client, not their sum.
+
+    The time is longer while servers are generally slow.  ``server`` names the only one that the block waits for.  No
+    single server may control the number of requests.  Of nested blocks, only the innermost sees them.
+    """
+    with trio.move_on_after(seconds) as scope:
+        timeout, monitors = _Timeout(scope, seconds, server, trio.current_time()), set[LinkMonitor]()
+        token = _current.set((timeout, monitors))
+        try:
+            yield scope
+        finally:
+            _current.reset(token)
+            for monitor in monitors:
+                monitor._timeouts.discard(timeout)
+
+
+class _Traffic(NamedTuple):
+    """A TCP connection's round trip, and its byte counts."""
+
+    round_trip_s: float
+    acknowledged: int
+    received: int
+    written: int
+
+
+def _traffic(reactor: Reactor) -> dict[int, _Traffic]:
+    """Return the traffic with each server that is connected over TCP, or in the middle of a handshake."""
+    sockets = [(one.dialled.peer, one._socket, 0) for one in reactor._handshakes if one.dialled and one._socket]
+    sockets += [(one.peer, one._socket, one.bytes_out) for one in reactor._connections]
+    found = {}
+    for peer, sock, written in sockets:
+        with suppress(OSError, struct.error):
+            info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+            round_trip_us, acknowledged, received = _TCP_INFO.unpack(info)
+            found[peer.index] = _Traffic(round_trip_us / 1e6, acknowledged, received, written)
+    return found
+
+
+class LinkMonitor:
+    """A measure of how slow a client's servers and links are at present, which extends that client's timeouts."""
+
+    def __init__(self) -> None:
+        self._allowed_s = 0.0
+        """Time that any request may take, because more servers than can be faulty are about that slow."""
+        self._busy_at = -math.inf
+        """Time at which long messages were last moving to or from more servers than can lie."""
+        self.heard: Final[set[int]] = set()
+        """The servers that have sent a whole message since the last sample."""
+        self._timeouts: set[_Timeout] = set()
+        self._replies: dict[int, tuple[float, float]] = {}
+        self._traffic: Mapping[int, _Traffic] = {}
+        self._sampled = -math.inf
+
+    @property
+    def has_timeouts(self) -> bool:
+        return bool(self._timeouts)
+
+    def watch(self, *, restart: bool = False) -> bool:
+        """Adapt the calling task's timeout to this client, and return whether it has one."""
+        if (current := _current.get()) is not None:
+            timeout, monitors = current
+            monitors.add(self)
+            self._timeouts.add(timeout)
+            if restart:
+                timeout.since = trio.current_time()
+            timeout.allow(self._allowed_s)
+        return current is not None
+
+    def left_s(self, since: float, seconds: float) -> float:
+        """Return how long to wait before the next sample, which is not positive once a wait has timed out."""
+        return min(_SAMPLE_S, max(since, self._busy_at) + max(seconds, self._allowed_s) - time.monotonic())
+
+    def forget(self) -> None:
+        """Discard the measurements, because other servers have replaced these."""
+        self._replies, self._traffic = {}, {}
+
+    def replied(self, server: int, asked: float, now: float) -> None:
+        """Record how long a server took to reply to a request that was meant for it alone."""
+        self._replies[server] = now - asked, now
+
+    def sample(self, reactor: Reactor, quorums: QuorumSystem, now: float) -> None:
+        """Measure the links, unless that was just done, and extend the timeouts."""
+        if now < self._sampled + _SAMPLE_S:
+            return
+        before, self._traffic, self._sampled = self._traffic, _traffic(reactor), now
+        allowed = {server: _ROUND_TRIPS * one.round_trip_s for server, one in self._traffic.items()}
+        for server, (taken_s, at) in self._replies.items():
+            if now - at < _REPLY_KEPT_S:
+                allowed[server] = max(allowed.get(server, 0.0), _SLOWER_MAX * taken_s)
+        usual = completing(quorums.exceeds_faulty, sorted(allowed, key=allowed.__getitem__, reverse=True))
+        self._allowed_s = 0.0 if usual is None else allowed[usual]
+        moving = [server for server, old in before.items() if self._is_moving(server, old)]
+        self.heard.clear()
+        if is_busy := quorums.exceeds_malevolent(mask_of(moving)):
+            self._busy_at = now
+        for timeout in self._timeouts:
+            if is_busy and timeout.server in (None, *moving):
+                timeout.since = trio.current_time()
+            timeout.allow(self._allowed_s)
+
+    def _is_moving(self, server: int, old: _Traffic) -> bool:
+        """Return whether a message has advanced without ending.  Short ones, such as polls and retries, never do."""
+        new = self._traffic.get(server, old)
+        is_receiving = new.received > old.received and server not in self.heard
+        return is_receiving or old.acknowledged < new.acknowledged < old.written

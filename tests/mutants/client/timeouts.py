@@ -1,0 +1,44 @@
+"""These mutants break how commands and jobs tell slow servers from silent ones."""
+
+import math
+
+from qunfs.driver.base import ClientNetworkDriver
+from qunfs.driver.timeouts import LinkMonitor
+from qunfs.protocol.model.quorum import ThresholdQuorums, completing
+from qunfs.scan.stragglers import deadline_for_rest
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+
+WHERE = "docs/internals/architecture.md, Timeouts"
+TESTS = "tests/driver/test_timeouts.py::test_"
+SEVERAL = f"{TESTS}only_several_slow_servers_lengthen_a_wait"
+
+
+@mutant("a timeout bounds one request", WHERE, f"{TESTS}a_timeout_bounds_each_request", quick=False)
+def a_timeout_bounds_a_sequence() -> None:
+    """A sequence of slow requests fails although each succeeds."""
+    wrap(LinkMonitor.watch, lambda real, links, **_: real(links))
+
+
+@mutant("a job that advances goes on", WHERE, f"{TESTS}a_job_times_only_its_oldest_operation", quick=False)
+def a_job_times_all_operations() -> None:
+    """A job fails because its operations wait behind each other."""
+    replace(ClientNetworkDriver.stalled, ClientNetworkDriver.waiting)
+
+
+@mutant("one slow server lengthens no timeout", WHERE, SEVERAL, quick=False)
+def the_slowest_server_sets_timeouts() -> None:
+    """A liar gains time by seeming far."""
+    replace(completing, lambda _, servers: next(iter(servers), None), inside=LinkMonitor.sample)
+
+
+@mutant("one server's bytes restart no timeout", WHERE, SEVERAL, quick=False)
+def any_bytes_restart_timeouts() -> None:
+    """A liar gains time by trickling a reply."""
+    replace(ThresholdQuorums.exceeds_malevolent, lambda _, mask: bool(mask), inside=LinkMonitor.sample)
+
+
+@mutant("the last servers are compared with the others", WHERE, "tests/health/test_probe.py", quick=False)
+def the_last_server_has_no_deadline() -> None:
+    """A liar delays the check by a timeout for each request."""
+    returns(deadline_for_rest, math.inf)
