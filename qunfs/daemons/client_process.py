@@ -141,7 +141,7 @@ async def _keep_local_record(
         findings += (of_block_servers := _against_block_servers(core, blocks))
         waiting, statistics = core.waiting(), core.statistics()
         if blocks is not None:
-            waiting, statistics = waiting or blocks.waiting(), {**blocks.statistics(), **statistics}
+            waiting, statistics = waiting or blocks.stalled(), {**blocks.statistics(), **statistics}
         if core.volume != volume:
             statistics[mounts.VOLUME_CHANGED] = 1
         _log_suspects(findings, logged)

@@ -23,7 +23,7 @@ _ROUND_TRIPS: Final = 10
 _SLOWER_MAX: Final = 3
 """How many times as long as the others a server may always take."""
 _SAMPLE_S: Final = 0.2
-_REPLY_KEPT_S: Final = 60.0
+_KEPT_S: Final = 60.0
 _TCP_INFO: Final = struct.Struct("=68xI48xQQ")
 """Three fields of ``struct tcp_info``: tcpi_rtt, tcpi_bytes_acked and tcpi_bytes_received."""
 
@@ -94,7 +94,8 @@ class LinkMonitor:
         self.heard: Final[set[int]] = set()
         """The servers that have sent a whole message since the last sample."""
         self._timeouts: set[_Timeout] = set()
-        self._replies: dict[int, tuple[float, float]] = {}
+        self._needs: dict[tuple[int, str], tuple[float, float]] = {}
+        """Map from a server and a kind of measurement to the time that it justifies, and when it was taken."""
         self._traffic: Mapping[int, _Traffic] = {}
         self._sampled = -math.inf
 
@@ -119,21 +120,24 @@ class LinkMonitor:
 
     def forget(self) -> None:
         """Discard the measurements, because other servers have replaced these."""
-        self._replies, self._traffic = {}, {}
+        self._needs, self._traffic = {}, {}
 
     def replied(self, server: int, asked: float, now: float) -> None:
         """Record how long a server took to reply to a request that was meant for it alone."""
-        self._replies[server] = now - asked, now
+        self._needs[server, "reply"] = _SLOWER_MAX * (now - asked), now
 
     def sample(self, reactor: Reactor, quorums: QuorumSystem, now: float) -> None:
         """Measure the links, unless that was just done, and extend the timeouts."""
         if now < self._sampled + _SAMPLE_S:
             return
         before, self._traffic, self._sampled = self._traffic, _traffic(reactor), now
-        allowed = {server: _ROUND_TRIPS * one.round_trip_s for server, one in self._traffic.items()}
-        for server, (taken_s, at) in self._replies.items():
-            if now - at < _REPLY_KEPT_S:
-                allowed[server] = max(allowed.get(server, 0.0), _SLOWER_MAX * taken_s)
+        for server, one in self._traffic.items():
+            if one.round_trip_s:
+                self._needs[server, "tcp"] = _ROUND_TRIPS * one.round_trip_s, now
+        allowed: dict[int, float] = {}
+        for (server, _), (needed_s, at) in self._needs.items():
+            if now - at < _KEPT_S:
+                allowed[server] = max(allowed.get(server, 0.0), needed_s)
         usual = completing(quorums.exceeds_faulty, sorted(allowed, key=allowed.__getitem__, reverse=True))
         self._allowed_s = 0.0 if usual is None else allowed[usual]
         moving = [server for server, old in before.items() if self._is_moving(server, old)]

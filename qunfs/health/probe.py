@@ -85,7 +85,7 @@ async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[
     async def probe(server: int) -> None:
         with move_on_if_stalled(seconds, server):
             # Retry, because the client's own timeouts may be shorter than ``seconds``.
-            while faults[server] == "time-out" and trio.current_time() < began + seconds:
+            while faults[server] == "time-out":
                 try:
                     faults[server] = await _probe_server(blocks, server, block)
                 except OSError as error:
@@ -94,6 +94,8 @@ async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[
                     faults[server] = cause_of(reason) if is_silent else str(error.strerror)
                     if error.errno == errno.EDQUOT:
                         over_quota.append(server)
+                    if server not in blocks.unreached() and trio.current_time() > began + seconds:
+                        break  # Its replies to the first requests would restart the timeout for ever.
                     await trio.sleep(0.1)
             if faults[server] is None and is_keeper(client):
                 with suppress(OSError):  # The next gc deletes what is left.
