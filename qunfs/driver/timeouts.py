@@ -18,7 +18,7 @@ import trio
 from qunfs.net.reactor import Reactor
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
 
-_ROUND_TRIPS: Final = 10
+ROUND_TRIPS: Final = 10
 """Network round trips that a request may always take.  They cover a handshake, or an update with a repair."""
 _SLOWER_MAX: Final = 3
 """How many times as long as the others a server may always take."""
@@ -59,6 +59,12 @@ def move_on_if_stalled(seconds: float, server: int | None = None) -> Iterator[tr
             _current.reset(token)
             for monitor in monitors:
                 monitor._timeouts.discard(timeout)
+
+
+def usual_time(quorums: QuorumSystem, times: Mapping[int, float]) -> float:
+    """Return the longest time that more servers have reached than can be faulty, or 0."""
+    server = completing(quorums.exceeds_faulty, sorted(times, key=times.__getitem__, reverse=True))
+    return 0.0 if server is None else times[server]
 
 
 class _Traffic(NamedTuple):
@@ -133,13 +139,12 @@ class LinkMonitor:
         before, self._traffic, self._sampled = self._traffic, _traffic(reactor), now
         for server, one in self._traffic.items():
             if one.round_trip_s:
-                self._needs[server, "tcp"] = _ROUND_TRIPS * one.round_trip_s, now
+                self._needs[server, "tcp"] = ROUND_TRIPS * one.round_trip_s, now
         allowed: dict[int, float] = {}
         for (server, _), (needed_s, at) in self._needs.items():
             if now - at < _KEPT_S:
                 allowed[server] = max(allowed.get(server, 0.0), needed_s)
-        usual = completing(quorums.exceeds_faulty, sorted(allowed, key=allowed.__getitem__, reverse=True))
-        self._allowed_s = 0.0 if usual is None else allowed[usual]
+        self._allowed_s = usual_time(quorums, allowed)
         moving = [server for server, old in before.items() if self._is_moving(server, old)]
         self.heard.clear()
         if is_busy := quorums.exceeds_malevolent(mask_of(moving)):

@@ -14,7 +14,7 @@ from qunfs.blocks.encryption import ContentsCipher
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
 from qunfs.driver.registers import open_registers
-from qunfs.driver.timeouts import move_on_if_stalled
+from qunfs.driver.timeouts import ROUND_TRIPS, move_on_if_stalled, usual_time
 from qunfs.health import accusations, direct_queries, proofs
 from qunfs.health.probe import run_probe
 from qunfs.health.replicas import CLOSED, SEALED, ClusterStatus, cut_off, require_admitted, suspects, what_is_missing
@@ -97,6 +97,7 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
                 if client is not None:
                     nursery.start_soon(_read_records, cluster, client, seconds, view.records, bool(view.probe))
             await trio.to_thread.run_sync(ask_replicas, abandon_on_cancel=True)
+        await trio.to_thread.run_sync(_ask_again_if_slow, view, keys, seconds, abandon_on_cancel=True)
         incarnations = view.status.incarnations()
         proofs.remember(cluster, incarnations, suspects(view.status, ()))  # Replicas forget theirs when they restart.
         view.proofs = proofs.recall(cluster, incarnations)
@@ -120,6 +121,20 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
     view.killed_mounts = [(record, mounts.ending(Path(record.mountpoint))) for record in killed]
 
 
+def _ask_again_if_slow(view: ClusterView, keys: TlsIdentity, seconds: float) -> None:
+    """Repeat a query that hardly any server has answered, if the other one shows that the link is slow.
+
+    A full link may drop the first packets of all connections, which then have no round trip to judge by.
+    """
+    cluster, of_replicas = view.cluster, view.status.round_trips_s
+    of_blocks = {server: one.round_trip_s for server, one in view.blocks.items() if one.round_trip_s}
+    replicas_s, blocks_s = (ROUND_TRIPS * usual_time(cluster.quorums, times) for times in (of_replicas, of_blocks))
+    if not replicas_s and blocks_s > seconds:
+        view.status = direct_queries.status_as(cluster, keys, range(cluster.n), blocks_s)
+    elif view.blocks and not blocks_s and replicas_s > seconds:
+        view.blocks = block_servers(cluster, keys, replicas_s)
+
+
 def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> dict[int, BlockServerStatus]:
     """Ask each block server for its disk usage, its number of lost blocks, and its snapshots."""
     verbs, question = messages.STATUS_VERBS, messages.pack_question()
@@ -133,7 +148,7 @@ def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> 
     def result(server: int) -> BlockServerStatus:
         if len(calls.replies[server]) == len(verbs):
             usage, condition, catalog = calls.replies[server]
-            return BlockServerStatus(True, None, usage, condition.losses, catalog)
+            return BlockServerStatus(True, None, usage, condition.losses, catalog, calls.round_trips_s[server])
         has_hung_up = server in calls.connected_at and server in calls.why and "malformed" not in calls.why[server]
         return BlockServerStatus(has_hung_up and keys.peer.kind == "server", calls.why.get(server))
 

@@ -17,6 +17,7 @@ from qunfs.protocol.model.errors import LocalError, MalformedMessage
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import StatusQuery, StatusReply
 from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.quorum import mask_of
 
 TIMEOUT_S: Final = 3.0
 """How long a server has to accept a connection, and then again to reply, unless the others are slow too."""
@@ -87,18 +88,24 @@ class RequestBatch:
         with closing(Reactor(self, keys, cluster.peers, messages.LIMITS if to_blocks else DEFAULT_LIMITS)) as reactor:
             self._undialled = sorted(servers)
             self._awaited = dict.fromkeys(self._undialled, time.monotonic())
-            while self._awaited and (left_s := self._links.left_s(max(self._awaited.values()), self._seconds)) > 0:
-                if not self._undialled:
-                    reactor.poll(left_s)
-                    self._links.sample(reactor, cluster.quorums, time.monotonic())
-                    continue
-                server = self._undialled.pop(0)
-                peer, address = Peer("server", server), cluster.servers[server]
-                if to_blocks:
-                    reactor.dial(peer, address.host, address.block_port, cluster.local_blocks_directory(server))
-                else:
-                    reactor.dial(peer, address.host, address.port, cluster.local_directory(server))
+            self._wait(reactor, cluster, to_blocks, self._seconds)
+            # If more live servers are late than can be faulty, their disks are slow.  Allow the time for each request.
+            if cluster.quorums.exceeds_faulty(mask_of([one for one in self._awaited if one in self.connected_at])):
+                self._wait(reactor, cluster, to_blocks, self._seconds * len(self._requests))
             self._awaited.clear()
+
+    def _wait(self, reactor: Reactor, cluster: Cluster, to_blocks: bool, seconds: float) -> None:
+        while self._awaited and (left_s := self._links.left_s(max(self._awaited.values()), seconds)) > 0:
+            if not self._undialled:
+                reactor.poll(left_s)
+                self._links.sample(reactor, cluster.quorums, time.monotonic())
+                continue
+            server = self._undialled.pop(0)
+            peer, address = Peer("server", server), cluster.servers[server]
+            if to_blocks:
+                reactor.dial(peer, address.host, address.block_port, cluster.local_blocks_directory(server))
+            else:
+                reactor.dial(peer, address.host, address.port, cluster.local_directory(server))
 
     def on_connected(self, connection: Connection) -> None:
         """Send the requests."""

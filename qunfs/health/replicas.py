@@ -105,7 +105,7 @@ class ClusterStatus:
         why: Mapping[int, str] | None = None,
         round_trips_s: Mapping[int, float] | None = None,
     ) -> None:
-        self.cluster, self.why, self._round_trips_s = cluster, dict(why or {}), round_trips_s or {}
+        self.cluster, self.why, self.round_trips_s = cluster, dict(why or {}), round_trips_s or {}
         self.replicas = {
             server: ReplicaStatus(reported) for server, reported in enumerate(answers) if reported is not None
         }
@@ -169,8 +169,8 @@ class ClusterStatus:
             row |= {"server": server, "address": f"{address.host}:{address.port}", "pid": pid}
             if one is None and server in self.why:
                 row["reason"] = self.why[server]
-            row["round_trip_s"] = self._round_trips_s.get(server)
-            row["slow"] = self._round_trips_s.get(server, 0.0) > _SLOW_S
+            row["round_trip_s"] = self.round_trips_s.get(server)
+            row["slow"] = self.round_trips_s.get(server, 0.0) > _SLOW_S
             row["cause"] = self.cause(server)
             row["unreached"] = [{"server": other, "cause": cause} for other, cause in self.unreached(server).items()]
             is_absent = pid is None and self.why.get(server, _CONNECTION_REFUSED).endswith(_CONNECTION_REFUSED)

@@ -30,6 +30,7 @@ class BlockServerStatus:
     usage: Usage | None = None
     losses: int | None = None
     catalog: list[CatalogRow] | None = None
+    round_trip_s: float | None = None
 
     @property
     def is_full(self) -> bool:

@@ -50,8 +50,11 @@ class Odd(Replica):
 
 def compacted(replicas, why_unreached=dict):
     async def server_status(server, timeout_s, chore=Chore.NONE):
-        told = replicas[server].status(chore)
-        await trio.sleep(timeout_s if told is None else 0.001)
+        with trio.move_on_after(timeout_s):
+            while (told := replicas[server].status(chore)) is None:
+                chore = Chore.NONE
+                await trio.sleep(1)
+        await trio.sleep(0.001)
         return told
 
     async def run():

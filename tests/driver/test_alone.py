@@ -10,6 +10,7 @@ from qunfs.driver import base as driver
 from qunfs.driver import busy_polling
 from qunfs.driver.base import _ALONE_MAX_S, _Waiter
 from qunfs.driver.client import QuClient
+from qunfs.driver.timeouts import LinkMonitor
 from qunfs.fuse_client.dentry_cache import run_concurrently
 from qunfs.fuse_client.prefetch import DirectoryPrefetcher
 
@@ -59,7 +60,7 @@ async def test_only_a_task_that_works_alone_blocks_trio(how: str, nursery: trio.
     client, blocked = QuClient.__new__(QuClient), []
     client.__dict__ |= {"_waiters": {}, "_is_closed": False, "_delays_sending": False, "_runnable": ()}
     client.__dict__ |= {"_after_activity": bool, "_wake_pump": bool, "_wait_alone": blocked.append}
-    client._client = SimpleNamespace(cancel=lambda *_: None)
+    client._client, client._links = SimpleNamespace(cancel=lambda *_: None), LinkMonitor()
 
     async def ask() -> None:
         with trio.move_on_after(0):

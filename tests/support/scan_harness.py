@@ -111,7 +111,7 @@ class ScanHarness(Harness):
             await trio.sleep(timeout_s)
         return reply
 
-    async def server_status(self, server: int) -> dict:
+    async def server_status(self, server: int, _timeout_s: float = 0.0) -> dict:
         self._wait(LOOK_S)
         return (await self.ask(server, StatusQuery(), 1.0)).values
 

@@ -3,8 +3,8 @@
 import math
 
 from qunfs.driver.base import ClientNetworkDriver
-from qunfs.driver.timeouts import LinkMonitor
-from qunfs.protocol.model.quorum import ThresholdQuorums, completing
+from qunfs.driver.timeouts import LinkMonitor, usual_time
+from qunfs.protocol.model.quorum import ThresholdQuorums
 from qunfs.scan.stragglers import deadline_for_rest
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -29,7 +29,7 @@ def a_job_times_all_operations() -> None:
 @mutant("one slow server lengthens no timeout", WHERE, SEVERAL, quick=False)
 def the_slowest_server_sets_timeouts() -> None:
     """A liar gains time by seeming far."""
-    replace(completing, lambda _, servers: next(iter(servers), None), inside=LinkMonitor.sample)
+    replace(usual_time, lambda _, times: max(times.values(), default=0.0))
 
 
 @mutant("one server's bytes restart no timeout", WHERE, SEVERAL, quick=False)

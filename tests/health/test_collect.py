@@ -1,0 +1,18 @@
+"""Status asks again only if several servers show that the link is slow."""
+
+import pytest
+
+from qunfs import cluster
+from qunfs.health import collect, direct_queries
+from qunfs.health.replicas import ClusterStatus
+from qunfs.health.view import BlockServerStatus, ClusterView
+
+
+@pytest.mark.parametrize(("slow", "silent"), [(0, 6), (1, 6), (2, 0)])
+def test_silent_replicas_are_asked_again_if_block_servers_are_slow(tmp_path, monkeypatch, slow, silent):
+    made = cluster.create(tmp_path / "c", b=1)
+    view = ClusterView(ClusterStatus(made, ()), 0.0)
+    view.blocks = {one: BlockServerStatus(True, round_trip_s=2.0 if one < slow else 0.001) for one in range(6)}
+    monkeypatch.setattr(direct_queries, "status_as", lambda *_: ClusterStatus(made, [{}] * 6))
+    collect._ask_again_if_slow(view, made.client_tls(None), 3.0)
+    assert len(view.status.silent()) == silent
