@@ -205,6 +205,7 @@ def test_what_only_a_distant_server_can_confirm_is_read_in_one_round_trip():
     sites.run(append(10 * OBJ))
     sites.round_trips[2] = 0.06
     sites.update_s()
+    sites.user.client._context.cache.clear()  # As if another client had written it.
     assert sites.run(fetch(10 * OBJ)) < 0.07
 
 
@@ -251,3 +252,12 @@ def test_dropped_requests_are_sent_again():
     sites.down = set(range(6))
     sites.clock.after(3, sites.down.clear)
     assert 3 < sites.run(append(OBJ)) < 4
+
+
+def test_an_earlier_queue_gives_a_silent_server_no_more_time():
+    sites = Sites()
+    sites.mbit[CLIENT] = 5
+    sites.fill(20, size=10_000)
+    sites.update_s(100)
+    sites.down.add(4)
+    assert sites.run(fetch(100 * OBJ)) < 0.3

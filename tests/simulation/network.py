@@ -6,7 +6,7 @@ has long gone.
 """
 
 import math
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
 from functools import partial
@@ -16,6 +16,7 @@ from typing import Final, NamedTuple, Protocol
 from tests.support.simulated_clock import Clock
 
 BROKEN_NOTICE_S: Final = 0.002
+SEGMENT: Final = 4096
 
 
 class Address(NamedTuple):
@@ -65,21 +66,32 @@ class Wires:
 
     def __init__(self, clock: Clock, bytes_per_s: Callable[[Hashable], float]) -> None:
         self._clock, self._bytes_per_s = clock, bytes_per_s
-        self._free_at: dict[tuple[Hashable, bool], float] = {}
+        self._free_at: dict[tuple, float] = defaultdict(float)
+        self._flows: dict[tuple, deque] = defaultdict(deque)
         self.carried: Counter[Hashable] = Counter()
         """Map from node to the bytes that have entered its links."""
 
     def send(self, sender: Hashable, receiver: Hashable, size: int, delay_s: float, arrive: Callable[[], None]) -> None:
-        def descend() -> None:
-            self._clock.after(self._occupy(receiver, False, size), arrive)
+        descend = partial(self._enter, (receiver, False, sender), size, arrive)
+        self._enter((sender, True, receiver), size, partial(self._clock.after, delay_s, descend))
 
-        self._clock.after(self._occupy(sender, True, size) + delay_s, descend)
+    def _enter(self, flow: tuple, size: int, done: Callable[[], None]) -> None:
+        self.carried[flow[0]] += size
+        self._flows[flow].append((size, done))
+        if len(self._flows[flow]) == 1:
+            self._transmit(flow, size)
 
-    def _occupy(self, node: Hashable, is_up: bool, size: int) -> float:
-        now = self._clock.now
-        self.carried[node] += size
-        self._free_at[node, is_up] = max(now, self._free_at.get((node, is_up), now)) + size / self._bytes_per_s(node)
-        return self._free_at[node, is_up] - now
+    def _transmit(self, flow: tuple, left: int) -> None:
+        """Send a connection's next segment.  Connections take turns, so each gets its share of the link."""
+        queue, link, now = self._flows[flow], flow[:2], self._clock.now
+        if left > 0:
+            self._free_at[link] = max(now, self._free_at[link]) + min(left, SEGMENT) / self._bytes_per_s(flow[0])
+            self._clock.after(self._free_at[link] - now, partial(self._transmit, flow, left - SEGMENT))
+            return
+        _, done = queue.popleft()
+        if queue:
+            self._clock.after(0, partial(self._transmit, flow, queue[0][0]))
+        done()
 
 
 @dataclass(eq=False)

@@ -88,6 +88,9 @@ class Reading(Phase):
             told.likes &= likes_of(held, server)
         return told
 
+    def _is_large(self) -> bool:
+        return self._chosen is not None
+
     def _packed(self, told: Told) -> bytes:
         digests = tuple([b"" if claim is None else claim.digest[:HELD_BYTES] for claim in told.claims])
         told.payload = pack_query(self.number, self.items(digests, told.chosen))

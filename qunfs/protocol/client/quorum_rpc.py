@@ -137,6 +137,10 @@ class Phase(metaclass=ABCMeta):
         """Return the length of silence after which :meth:`patience_s` no longer applies to a server."""
         return math.inf
 
+    def _is_large(self) -> bool:
+        """Return whether one server sends a long answer, and the others only its digest."""
+        return False
+
     def put_off(self) -> int:
         """Return the bitmap of the servers that replied that they cannot answer yet, and need a resend."""
         return 0
@@ -420,7 +424,7 @@ class QuorumRpc:
         coming = [
             s for s in late if self._in_flight.has(s, phase.number) and self._in_flight.quiet_s(s, now) < silent_s
         ]
-        allowed_s = math.inf if phase.is_for_one else self._in_flight.allowed_s(now)
+        allowed_s = math.inf if phase.is_for_one else self._in_flight.allowed_s(phase.began, now, phase._is_large())
         return any(now - phase.asked[server] < allowed_s for server in coming)
 
     def _resend(self, phase: Phase, now: float) -> None:

@@ -14,8 +14,9 @@ PING_OBJECT: Final = 1
 _PING_EVERY_S: Final = 0.25
 _SLOWER_MAX: Final = 2
 """A server is late once it takes this many times as long as a correct one."""
-_REMEMBERED_TIMES: Final = 8
-"""A long wait counts for this multiple of its length, since quick replies to small requests say nothing of a link."""
+_EARLIER_MAX_S: Final = 1.0
+"""Limit on the waits from before a large transfer that count for it.  Longer ones were probably spent in a queue."""
+_WAITS_KEPT: Final = 64
 _SILENT_S: Final = 30.0
 """Silence after which a server's wait no longer excuses others, so that waiting ends even if too many servers hang."""
 _REQUESTS_MAX: Final = 4096
@@ -27,16 +28,22 @@ class _Link:
     def __init__(self) -> None:
         self.sent: dict[int, float] = {}
         """Map from request number to send time, oldest first."""
-        self.quiet_from = self.longest_s = self.longest_until = 0.0
+        self.waits: list[tuple[float, float]] = []
+        """The end and the length of each wait that was longer than all later ones, oldest first."""
+        self.quiet_from = 0.0
         self.pinged_at = -math.inf
 
     def age_s(self, now: float) -> float:
         return now - next(iter(self.sent.values()), now)
 
-    def wait_s(self, now: float) -> float:
-        """Return the longest recent or present wait for a reply."""
-        recent_s = self.longest_s if now < self.longest_until else 0.0
-        return max(recent_s, self.age_s(now)) if now < self.quiet_from + _SILENT_S else recent_s
+    def wait_s(self, since: float, now: float, is_large: bool) -> float:
+        longest_s = self.age_s(now) if now < self.quiet_from + _SILENT_S else 0.0
+        for ended, wait_s in self.waits:
+            if ended >= since:
+                return max(longest_s, wait_s)
+            if is_large and ended >= since - _SILENT_S:
+                longest_s = max(longest_s, min(wait_s, _EARLIER_MAX_S))
+        return longest_s
 
 
 class InFlight:
@@ -66,9 +73,11 @@ class InFlight:
         while number in link.sent:
             del link.sent[next(iter(link.sent))]
         link.quiet_from = now
-        if now - sent_at >= link.longest_s or now >= link.longest_until:
-            link.longest_s = now - sent_at
-            link.longest_until = now + min(_SILENT_S, _REMEMBERED_TIMES * link.longest_s)
+        while link.waits and link.waits[-1][1] <= now - sent_at:
+            link.waits.pop()
+        if len(link.waits) >= _WAITS_KEPT:
+            del link.waits[_WAITS_KEPT // 2]
+        link.waits.append((now, now - sent_at))
 
     def closed(self, server: int) -> None:
         """Forget the requests on a connection that has closed."""
@@ -95,10 +104,14 @@ class InFlight:
         link.pinged_at = now
         return True
 
-    def allowed_s(self, now: float) -> float:
-        """Return how long a reply may take, judging by a wait that more servers share than can be faulty."""
+    def allowed_s(self, since: float, now: float, is_large: bool = False) -> float:
+        """Return how long a reply may take, judging by a wait that more servers share than can be faulty.
+
+        The work began at ``since``.  A large reply from one server has no equal meanwhile, so earlier waits count too.
+        """
         servers = 0
-        for wait_s, server in sorted([(link.wait_s(now), s) for s, link in enumerate(self._links)], reverse=True):
+        waits = [(link.wait_s(since, now, is_large), server) for server, link in enumerate(self._links)]
+        for wait_s, server in sorted(waits, reverse=True):
             servers |= 1 << server
             if self._quorums.exceeds_faulty(servers):
                 return _SLOWER_MAX * wait_s

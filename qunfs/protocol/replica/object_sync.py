@@ -125,6 +125,7 @@ class Job:
     sources: int = 0
     """Bit mask of the peers that were asked for the rows after their digest had been agreed on."""
     numbers: list[int] = field(default_factory=list)
+    began: float = 0.0
     turn: int = 0
     """Number of jobs that were running when this one began."""
 
@@ -241,7 +242,7 @@ class Synchroniser:
             if not self._has_room_for(job.asker):
                 return None
             self._jobs_of[job.asker] += 1
-            job.turn = len(self._jobs)
+            job.began, job.turn = now, len(self._jobs)
             self._jobs[key] = job
             self._ask_enough(key, job, now)
         return key
@@ -311,10 +312,10 @@ class Synchroniser:
         for server in range(self._quorums.n):
             if self._in_flight.quiet_s(server, now) >= ANSWER_WAIT_S and self._in_flight.take_ping(server, now):
                 self._send(server, Vouch(PING_OBJECT, ZERO_TIMESTAMP), now)
-        allowed_s = self._in_flight.allowed_s(now)
         for key, job in list(self._jobs.items()):
             coming = self._in_transit(job)
-            if now >= job.give_up + (allowed_s if coming else 0.0):
+            allowed_s = self._in_flight.allowed_s(job.began, now, job.record is None) if coming else 0.0
+            if now >= job.give_up + (allowed_s if job.record is None else 0.0):  # Older vouchers would be invalid.
                 yield self._finish(key, job, success=False)
                 continue
             overdue = [s for s in job.overdue(now) if not coming >> s & 1 or now >= job.pending[s] + allowed_s]

@@ -158,7 +158,7 @@ class RemovedObjectReaper:
         is_quorum = self._quorums.contains_quorum(replied | 1 << self._server)
         if is_quorum and not self._others & ~replied & ~self._late:
             return True
-        return now >= self._asked_at + max(_REPLY_TIMEOUT_S, self.in_flight.allowed_s(now))
+        return now >= self._asked_at + max(_REPLY_TIMEOUT_S, self.in_flight.allowed_s(self._asked_at, now))
 
     # ---- evaluating replies
 

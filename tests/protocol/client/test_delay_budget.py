@@ -56,12 +56,12 @@ def test_one_pause_counts_once_however_many_operations_wait():
     assert all(lateness.is_excused(0, 0.04, 7 + reply / 100_000) for reply in range(64))
 
 
-def first_asked_after_pauses(pauses, times):
-    """Servers reply after their pauses, once a second; whom the client asks first after each time."""
+def first_asked_after_pauses(pauses, times, every_s=1):
+    """Servers reply after their pauses, every so often; whom the client asks first after each time."""
     rpc, asked = QuorumRpc(threshold(1)), set()
     for server in range(6):
         rpc.connected(server, 0.0)
-    for second in range(times):
+    for second in [every_s * time for time in range(times)]:
         phase = AnyQuorum("any", range(6), ())
         rpc.start(phase, second)
         asked.add(tuple(sorted(phase.asked)))
@@ -75,6 +75,7 @@ def first_asked_after_pauses(pauses, times):
 
 def test_a_pause_of_all_is_held_against_none():
     assert first_asked_after_pauses([0.20, 0.21, 0.22, 0.23, 0.24, 0.25], 30) == {(0, 1, 2, 3, 4)}
+    assert first_asked_after_pauses([1.20, 1.21, 1.22, 1.23, 1.24, 1.25], 2, 1.5) == {(0, 1, 2, 3, 4)}
 
 
 def test_a_server_cannot_hide_a_longer_pause_behind_that_of_all():
