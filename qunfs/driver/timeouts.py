@@ -7,16 +7,17 @@ import math
 import socket
 import struct
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Final, NamedTuple
-
-import trio
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from qunfs.net.reactor import Reactor
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
+
+if TYPE_CHECKING:
+    import trio
 
 ROUND_TRIPS: Final = 10
 """Network round trips that a request may always take.  They cover a handshake, or an update with a repair."""
@@ -30,10 +31,11 @@ _TCP_INFO: Final = struct.Struct("=68xI48xQQ")
 
 @dataclass(eq=False, slots=True)
 class _Timeout:
-    scope: trio.CancelScope
+    scope: "trio.CancelScope"
     seconds: float
     server: int | None
     since: float
+    clock: Callable[[], float]
 
     def allow(self, seconds: float) -> None:
         if self.seconds:
@@ -44,14 +46,16 @@ _current: Final[ContextVar[tuple[_Timeout, set["LinkMonitor"]] | None]] = Contex
 
 
 @contextmanager
-def move_on_if_stalled(seconds: float, server: int | None = None) -> Iterator[trio.CancelScope]:
+def move_on_if_stalled(seconds: float, server: int | None = None) -> Iterator["trio.CancelScope"]:
     """Like ``trio.move_on_after``, but bound each request that the block makes through any client, not their sum.
 
     The time is longer while servers are generally slow.  ``server`` names the only one that the block waits for.  No
     single server may control the number of requests.  Of nested blocks, only the innermost sees them.
     """
+    import trio  # Servers use the rest of this module, and start faster without trio.
+
     with trio.move_on_after(seconds) as scope:
-        timeout, monitors = _Timeout(scope, seconds, server, trio.current_time()), set[LinkMonitor]()
+        timeout, monitors = _Timeout(scope, seconds, server, trio.current_time(), trio.current_time), set[LinkMonitor]()
         token = _current.set((timeout, monitors))
         try:
             yield scope
@@ -116,7 +120,7 @@ class LinkMonitor:
             monitors.add(self)
             self._timeouts.add(timeout)
             if restart:
-                timeout.since = trio.current_time()
+                timeout.since = timeout.clock()
             timeout.allow(self._allowed_s)
         return current is not None
 
@@ -151,7 +155,7 @@ class LinkMonitor:
             self._busy_at = now
         for timeout in self._timeouts:
             if is_busy and timeout.server in (None, *moving):
-                timeout.since = trio.current_time()
+                timeout.since = timeout.clock()
             timeout.allow(self._allowed_s)
 
     def _is_moving(self, server: int, old: _Traffic) -> bool:
