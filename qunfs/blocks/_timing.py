@@ -56,12 +56,13 @@ class Timing:
         usual_s = self.usual(max(self._ping_s[s], waits.get(s, 0.0)) - self.distances_s[s] for s in servers)
         return max(0.0, usual_s - _NOISE_S)
 
-    def transferred(self, server: int, kind: int, size: int, taken_s: float, now: float) -> None:
-        """Record the time of a GET or PUT that had no other ahead of it."""
-        latest = self._transfers_s[kind, size // _SIZE_STEP]
+    def transferred(self, server: int, kind: int, size: int, taken_s: float, now: float, is_first: bool = True) -> None:
+        """Record the time of a GET or PUT since it was sent if ``is_first`` in its queue, or else since the last."""
+        group = size // _SIZE_STEP * 2 + is_first
+        latest = self._transfers_s[kind, group]
         latest[server] = taken_s
         if len(latest) >= self._copies:
-            self._slow[kind].record(server, size // _SIZE_STEP, taken_s, sorted(latest.values())[-1 - self._t], now)
+            self._slow[kind].record(server, group, taken_s, sorted(latest.values())[-1 - self._t], now)
 
     def ordered(self, kind: int, order: list[int]) -> list[int]:
         """Return a block's servers with the slow ones last, and for a GET with the nearest copy first."""

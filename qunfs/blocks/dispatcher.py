@@ -192,9 +192,10 @@ class Dispatcher:
         if not lane.sent:
             raise MalformedMessage("a reply without a request")
         status, result = self._checked_untrusted(server, lane.sent[0], status, body)
+        waited_s = lane.quiet_s
         job = lane.answered(lane.allowed_s)
         if self._carried:
-            self._time_reply(lane, job, status, len(body))
+            self._time_reply(lane, job, status, len(body), waited_s)
         if lane.unsent:
             self.sending.add(server)
         if job.over:
@@ -431,7 +432,7 @@ class Dispatcher:
             if lane.sent or lane.unsent:
                 lane.quiet_s += passed
 
-    def _time_reply(self, lane: RequestQueue, job: BlockJob, status: int, size: int) -> None:
+    def _time_reply(self, lane: RequestQueue, job: BlockJob, status: int, size: int, waited_s: float) -> None:
         server, questions = lane.server, self._lanes[QUESTION][lane.server]
         if not job.ticket and self._timing.echoed(server, self._now):
             self._ask_usage(server)
@@ -439,6 +440,8 @@ class Dispatcher:
             (_, sent, began), lane.timed = lane.timed, None
             if status == Status.OK:
                 self._timing.transferred(server, job.kind, sent or size, self._now - began, self._now)
+        elif job.kind == GET and status == Status.OK and not job.direct:  # PUTs are acknowledged in groups.
+            self._timing.transferred(server, GET, size, waited_s, self._now, is_first=False)
         if questions.sent and job.began <= questions.sent[0].began:  # A query cannot overtake earlier blocks.
             questions.excused_s = questions.quiet_s
 

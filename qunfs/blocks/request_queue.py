@@ -71,7 +71,7 @@ class RequestQueue:
         self.quiet_s = 0.0
         """Seconds for which requests have been waiting without any reply."""
         self.pace_s = 0.0
-        """Moving average of the wait for each reply.  It rises fast, because small blocks say little about a link."""
+        """Moving average of the wait for each reply.  It adapts fast, because small blocks say little about a link."""
         self.allowed_s = 0.0
         """The wait for a reply that is normal at present, judging by the other servers."""
         self.excused_s = 0.0
@@ -121,7 +121,7 @@ class RequestQueue:
     def answered(self, allowed_s: float) -> BlockJob:
         """Record a reply's timing, and pop the job that it answers.  A wait beyond ``allowed_s`` counts as lag."""
         self._behind_s = 0.0 if self.stalled else max(0.0, self._behind_s + self.lag_s(allowed_s))
-        self.pace_s += (self.quiet_s - self.pace_s) / (2 if self.quiet_s > self.pace_s else 4)
+        self.pace_s += (self.quiet_s - self.pace_s) / 4
         self._end_wait()
         return self.sent.popleft()
 

@@ -100,6 +100,15 @@ def test_a_server_that_trickles_is_passed_over_like_a_dead_one(kind, mbit):
     assert transfer(world, kind, blocks) < PATIENCE_S[kind] + 0.1
 
 
+def test_a_liar_that_seems_near_and_never_lags_does_not_attract_a_large_read():
+    world = LinkedDispatch(round_trips_s=[0.0001, *[0.01] * 5])
+    world.work_s[0] = 0.035
+    names = list(stored(world, 640, 100))
+    for start in range(0, len(names), 32):
+        world.get(names[start : start + 32])
+    assert world.requests[0, GET] < 40
+
+
 def test_a_full_link_does_not_excuse_a_server_that_trickles():
     world = LinkedDispatch(40)
     name, *others = blocks = stored(world, 21)
