@@ -23,6 +23,7 @@ from qunfs.objects.state import ATTRIBUTES_ROW, ROOT_ROW, entry_key, unpack_attr
 from qunfs.objects.writer_notes import NOTE
 from qunfs.protocol.client.context import ids_and_types
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
+from qunfs.protocol.client.read_leases import LeasedVersion
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import BUFFERS, Client
 from qunfs.protocol.client.update_batching import BYTES_MAX, as_member
@@ -96,6 +97,10 @@ class CachingClient(Client):
             self.counters["queries answered here"] += len(answers)
             self.tenure.used = now
         return answers
+
+    def read_lease(self, obj: int, clock: float) -> LeasedVersion | None:
+        """Return an object's cached answers if they are current, which they are not while an update is queued."""
+        return None if obj in self.backlog.last_of else super().read_lease(obj, clock)
 
     def gather_here(
         self, call: Call, now: float, blocks: dict[bytes, bytes] | None = None, appended: bytes = b""

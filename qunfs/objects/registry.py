@@ -6,6 +6,8 @@ from typing import Final
 from qunfs.protocol.model.operation import Method, MethodBody, Registry
 
 REGISTRY: Final = Registry()
+REGISTRY.leased.update(("attr.getattr", "attr.access", "attr.readlink", "attr.contents", "attr.getxattr"))
+REGISTRY.leased.update(("attr.listxattr", "dir.lookup", "dir.find", "dir.readdir"))
 
 
 def register_variant(prefix: str, name: str, wrap: Callable[[MethodBody], MethodBody]) -> None:

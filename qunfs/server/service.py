@@ -352,6 +352,8 @@ class Service:
         try:
             if self._gate.let_in(connection.peer):
                 log.info("server %d is %s", self._server, "open" if self._cluster.is_new_set else "sealed")
+                if self._cluster.is_new_set:  # Clients may still rely on the old servers' read leases.
+                    self._replica.leases.wait_out_unknown(time.monotonic())
         except OSError as error:
             log.error("server %d cannot record a step of the resize: %s", self._server, error)
             connection.close("the resize step could not be recorded")

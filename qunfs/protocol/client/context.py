@@ -9,6 +9,7 @@ from typing import Any, Final
 from qunfs.protocol.client.history_cache import HistoryCache
 from qunfs.protocol.client.lease_exemptions import Passes
 from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase, QuorumRpc
+from qunfs.protocol.client.read_leases import HeldLeases
 from qunfs.protocol.client.repair_plan import Identity, Planner
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.model.disk_space import Shortage
@@ -125,6 +126,8 @@ class ClientContext:
     """Objects that others changed while this client last waited in the queue for them."""
     delays: dict[int, float] = field(default_factory=dict)
     """Map from object to the time lost in its queue, beyond what the number of waiters explains."""
+    leases: HeldLeases | None = None
+    """The read leases from the present servers, once the client has tried to use one."""
 
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
         """Return a pause of randomised exponential length, multiplied by ``stretch``.

@@ -10,6 +10,8 @@ from qunfs.protocol.client.queueing import Place
 from qunfs.protocol.client.removal_check import find_gone, outcome_on_removed
 from qunfs.protocol.client.repair import repair
 from qunfs.protocol.model.errors import LocalError, Moved, OperationRefused, WrongType
+from qunfs.protocol.model.history import LogicalTimestamp
+from qunfs.protocol.model.lease import leases_in
 from qunfs.protocol.model.operation import Call, Code, Operation
 from qunfs.protocol.model.protocol_numbers import version_in
 
@@ -43,6 +45,9 @@ def fetch_all(context: ClientContext, items: list[Item]) -> Running:
     try:
         for batch in [items] if len(items) == 1 else _batches(context, items):
             yield from _fetch(context, batch)
+            for item in batch if context.leases is not None else []:
+                _keep(context, item.call, item.version, item.result, item.leases, item.child)
+                _keep(context, item.child, item.followed_version, item.followed, item.followed_leases, None)
     except Moved:
         has_moved = True
     if has_moved:
@@ -50,6 +55,27 @@ def fetch_all(context: ClientContext, items: list[Item]) -> Running:
         for item in items:
             item.at, item.seen, item.proofs = None, None, ()
         yield from fetch_all(context, [item for item in items if item.result is None])
+
+
+def _keep(
+    context: ClientContext,
+    call: Call | None,
+    version: LogicalTimestamp | None,
+    result: Agreed | None,
+    marks: bytes,
+    child: Call | None,
+) -> None:
+    """Offer an answer to the cache of the read leases."""
+    if context.leases is None or call is None or version is None or result is None or len(call.objects) > 1:
+        return
+    is_answer = result.code is Code.OK or result.code is Code.FAILED
+    if is_answer and call.method in context.registry.leased and not _may_be_queued(context, marks):
+        context.leases.keep(call, version.pack(), result.answer, child)
+
+
+def _may_be_queued(context: ClientContext, marks: bytes) -> bool:
+    """Return whether another mount may acknowledge updates under these write-back leases, without any recall."""
+    return bool(marks) and not all(context.passes.has(lease) for lease in leases_in(marks))
 
 
 def _describe_refusal(code: Code, operation: Operation) -> str:

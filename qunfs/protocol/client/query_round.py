@@ -1,7 +1,7 @@
 """Send one batch of queries to a preferred quorum and evaluate the replies (Figure 3, ``c_fetch``)."""
 
 from collections.abc import Iterable, Sequence
-from typing import Final
+from typing import Final, cast
 
 from qunfs.protocol.client.history_cache import HistoryCache, history_set
 from qunfs.protocol.client.history_read import Reading
@@ -21,7 +21,7 @@ from qunfs.protocol.client.quorum_rpc import PROBE_MAX_S, SLOW_FOR_S, SLOW_TIMES
 from qunfs.protocol.model.evidence import outvoted
 from qunfs.protocol.model.history import LogicalTimestamp, ObjectHistorySet
 from qunfs.protocol.model.lease import split_leases
-from qunfs.protocol.model.messages import QueryItem, QueryReply, rows_digest
+from qunfs.protocol.model.messages import Followed, QueryItem, QueryReply, rows_digest
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Method, Operation
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
@@ -48,6 +48,7 @@ class Item:
         "everyone_whole",
         "followed",
         "followed_leases",
+        "followed_version",
         "leases",
         "method",
         "objects",
@@ -81,6 +82,7 @@ class Item:
         self.child: Call | None = None
         self.followed: Agreed | None = None
         self.followed_leases = b""
+        self.followed_version: LogicalTimestamp | None = None
 
     def answer(self) -> Answer:
         """Return the result as an ``Answer`` for the caller."""
@@ -278,6 +280,9 @@ class QueryRound(Reading):
             followed = self._followed(index, obj)
             if followed is not None:
                 item.followed, item.followed_leases = _without_leases(followed)
+                for matching in self.alike:
+                    if matching.servers & followed.servers and isinstance(matching.reply, QueryReply):
+                        item.followed_version = cast(Followed, matching.reply.results[index].followed).lt
 
     def _followed(self, index: int, obj: int) -> Agreed | None:
         """Return the piggybacked answer for ``obj``, which the query's answer refers to, if the replies agree on it."""

@@ -11,7 +11,7 @@ distinct reply is parsed and evaluated once.
 import math
 from abc import ABCMeta, abstractmethod
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from qunfs.protocol.client.delay_budget import Lateness
@@ -235,6 +235,8 @@ class QuorumRpc:
         """Servers that had not replied when a round trip gave up waiting for them."""
         self._wait_doublings = 0
         """Number of doublings of the wait for a round trip's last servers.  Replies that come too late raise it."""
+        self.on_change: Callable[[tuple[int, ...], int], None] | None = None
+        """Called with the objects and the number of each request that may change objects, before it is sent."""
         self.outgoing: list[tuple[int, bytes]] = []
         self.finished: list[tuple[Phase, Any]] = []
         self.counters: defaultdict[str, int] = defaultdict(int)
@@ -321,12 +323,19 @@ class QuorumRpc:
         """Return the number of distant servers that keep up with their requests."""
         return len([server for server in self.distances.far if self._in_flight.age_s(server, now) < PROBE_MAX_S])
 
+    @property
+    def next_number(self) -> int:
+        """The number that the next request will get."""
+        return self._next_number
+
     def _new_number(self) -> int:
         number, self._next_number = self._next_number, self._next_number % _NUMBER_MAX + 1
         return number
 
     def _number(self, phase: Phase) -> None:
         phase.number = self._new_number()
+        if self.on_change is not None and phase.objects and not phase.is_read:
+            self.on_change(phase.objects[0], phase.number)
         self._phases[phase.number] = phase
 
     def cancel(self, phase: Phase) -> None:

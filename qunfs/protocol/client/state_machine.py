@@ -17,6 +17,7 @@ from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.client.lease_flushes import LeaseFlushWait
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.quorum_rpc import Phase, QuorumRpc
+from qunfs.protocol.client.read_leases import HeldLeases, LeasedVersion, cached_answer
 from qunfs.protocol.client.recheck import CachedAnswer, recheck
 from qunfs.protocol.client.repair_plan import Identity, Planner
 from qunfs.protocol.client.server_choice import Trust
@@ -28,12 +29,14 @@ from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.errors import MalformedMessage, Moved, OperationRefused, QunfsError
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
-from qunfs.protocol.model.messages import LivesReply, Type, Watch
-from qunfs.protocol.model.operation import Call, Credentials, Registry
+from qunfs.protocol.model.messages import LeaseNotice, LivesReply, Type, Watch
+from qunfs.protocol.model.operation import Answer, Call, Credentials, Registry
 from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.protocol_numbers import READ_LEASES
 from qunfs.protocol.model.quorum import QuorumSystem
 
 _LIVES: Final = int(Type.LIVES_REPLY)
+_LEASES: Final = int(Type.LEASE_REPLY)
 _ADMITTED_KEPT: Final = 4096
 BUFFERS: Final = 4096
 """Size of a client's pool of request buffers.  Even at n=26 it is enough for a FUSE mount's operations."""
@@ -169,8 +172,37 @@ class Client:
         """Start waiting for a hint, and return a ticket.  The completion's result is False if there are no hints."""
         return self._submit(watch(self._context, request), now)
 
+    @property
+    def leases(self) -> HeldLeases | None:
+        """The read leases, once :meth:`read_lease` has asked for some."""
+        return self._context.leases
+
+    def read_lease(self, obj: int, clock: float) -> LeasedVersion | None:
+        """Return an object's cached answers if they are current.  ``clock`` must count suspended time too.
+
+        Only a client that calls this gets read leases.  It may produce output.
+        """
+        context = self._context
+        if context.limits.protocol < READ_LEASES:
+            return None
+        if context.leases is None:
+            context.leases = HeldLeases(self._quorums, self.counters, self.rpc.next_number)
+            self.rpc.on_change = context.leases.changing
+        return context.leases.current(obj, clock)
+
+    def leased_answer(self, call: Call, clock: float) -> Answer | None:
+        """Answer a query by :meth:`read_lease`, or return None if it must be submitted."""
+        if call.for_update or len(call.objects) > 1 or call.method not in self._context.registry.leased:
+            return None
+        answer = cached_answer(call, self.read_lease, clock)
+        self.counters["read lease hits"] += answer is not None
+        return answer
+
     def take_output(self) -> Output:
         """Return and clear the payloads to send and the completed operations."""
+        leases = self._context.leases
+        if leases is not None and leases.outgoing:
+            self.rpc.outgoing, leases.outgoing = leases.outgoing + self.rpc.outgoing, []
         output = self.rpc.outgoing, self.completions
         self.rpc.outgoing, self.completions = [], []
         return output
@@ -226,6 +258,8 @@ class Client:
         """Handle the loss of the connection to a server."""
         self._now = now
         self.rpc.here.discard(server)
+        if self._context.leases is not None:
+            self._context.leases.disconnected(server)
         self._renewals.disconnected(server)
         self._trust.reached(self.rpc.reachable - {server})
         self._context.shortage.told(server, False)
@@ -245,7 +279,7 @@ class Client:
         self._quorums = context.quorums = quorums
         self._trust = context.trust = Trust(quorums, lambda: self.wall_ns)
         self.rpc = context.rpc = QuorumRpc(quorums)
-        self.rpc.counters = counters
+        self.rpc.counters, context.leases = counters, None
         context.cache = HistoryCache(quorums, self._trust, self._objects_kept)
         context.planner = Planner(quorums, context.cache, context.identity, self._trust)
         context.shortage, self._renewals, self._known = Shortage(quorums), Renewals(quorums), set()
@@ -288,12 +322,20 @@ class Client:
         self._now = now
         if payload and payload[0] == _LIVES:
             self._handle_incarnations(server, payload, now)
+        elif payload and payload[0] == _LEASES:
+            self._handle_leases(server, payload)
         elif not self._renewals.apart >> server & 1 or self.rpc.is_for_one(payload):
             self.rpc.receive(server, payload, now)
         if self.rpc.finished:
             if self.rpc.distances.far is not self._trust.far:
                 self._trust.set_far(self.rpc.distances.far)
             self._settle()
+
+    def _handle_leases(self, server: int, payload: bytes) -> None:
+        number, notice = parse_reply_untrusted(payload)
+        assert isinstance(notice, LeaseNotice)
+        if self._context.leases is not None and not self._renewals.apart >> server & 1:
+            self._context.leases.notified(server, number, notice)
 
     def _handle_incarnations(self, server: int, payload: bytes, now: float) -> None:
         _, lives = parse_reply_untrusted(payload)
@@ -310,6 +352,8 @@ class Client:
         while self._renewals.begun:
             server = self._renewals.begun.pop()
             self._trust.relived(server)
+            if self._context.leases is not None:
+                self._context.leases.end(server)
             self.incarnations[server] = self._renewals.known(server), self.wall_ns
         self._context.cache.clear()
         self.rpc.begin_anew(self._renewals.apart, now)

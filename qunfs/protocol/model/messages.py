@@ -12,6 +12,7 @@ which the client parses only once.
 In identifiers, a server's *life* is its incarnation number, which changes when the server loses its data.
 """
 
+import math
 import struct
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -72,6 +73,7 @@ class Type(IntEnum):
     HOLD = 13
     ENQUEUE = 14
     WATCH = 15
+    LEASE = 16
     QUERY_REPLY = 17
     UPDATE_REPLY = 18
     STATUS_REPLY = 20
@@ -83,6 +85,7 @@ class Type(IntEnum):
     RECALL_REPLY = 27
     LIVES_REPLY = 28
     NEWS_REPLY = 29
+    LEASE_REPLY = 30
 
 
 class Status(IntEnum):
@@ -267,6 +270,19 @@ class Watch(NamedTuple):
         return _pack(Type.WATCH, number, self)
 
 
+class LeaseRenewal(NamedTuple):
+    """A client's acknowledgement of all :class:`LeaseNotice` messages up to the serial number ``obeyed``."""
+
+    obeyed: int
+    sent_at: float = -math.inf
+    """If given, the client asks for a new term.  This is its own clock, which the server only echoes."""
+    is_last: bool = False
+    """True if the client will use no lease again."""
+
+    def pack(self, number: int = 0) -> bytes:
+        return _pack(Type.LEASE, number, (self.obeyed, float(self.sent_at), self.is_last))
+
+
 class ClockQuestion(NamedTuple):
     """A replica's request for a peer's synchronized clock, by which contending clients get their time slices."""
 
@@ -358,11 +374,13 @@ class QueryReply(NamedTuple):
 class ResultParts:
     """A builder with which replicas serialize a :class:`QueryReply`: its body, and the MAC vectors that follow."""
 
-    __slots__ = ("_results", "_vectors", "size")
+    __slots__ = ("_results", "_vectors", "leasable", "size")
 
     def __init__(self) -> None:
         self._results: list[Body] = []
         self._vectors: list[bytes] = []
+        self.leasable: list[tuple[int, bytes]] = []
+        """The objects on which the queries may earn read leases, each with its packed newest version."""
         self.size = 0
         """Total size in bytes of the answers and histories added so far."""
 
@@ -581,6 +599,21 @@ class LivesReply(NamedTuple):
         return join_reply(Type.LIVES_REPLY, number, pack(self))
 
 
+class LeaseNotice(NamedTuple):
+    """A server's numbered message about read leases.  One with grants has the request number of their query."""
+
+    serial: int
+    recalled: tuple[int, ...] = ()
+    granted: bytes = b""
+    """The new leases, each packed as ``read_leases.GRANT``."""
+    term_from: float = -math.inf
+    """The ``sent_at`` of the renewal that this notice grants, if any."""
+    ends_term: bool = False
+
+    def pack(self, number: int = 0) -> bytes:
+        return join_reply(Type.LEASE_REPLY, number, pack(self))
+
+
 ToServer = (
     Query
     | Update
@@ -592,6 +625,7 @@ ToServer = (
     | AskTurns
     | Enqueue
     | Watch
+    | LeaseRenewal
     | ClockQuestion
     | Begin
     | Recall
@@ -609,6 +643,7 @@ Reply = (
     | BeginReply
     | RecallReply
     | LivesReply
+    | LeaseNotice
     | ChangeFeedReply
 )
 

@@ -224,6 +224,8 @@ class Registry:
         """
         self.mirrored: Final[set[bytes]] = set()
         """The object types whose rows a client may read directly if it may act as root."""
+        self.leased: Final[set[str]] = set()
+        """The names of the queries that earn a read lease.  Those that clients poll for changes should not."""
         self.ages: Final[dict[str, Callable[[Operation, int], int]]] = {}
         """Map from method name to a function that returns the age of the blocks that an update refers to.
 
@@ -246,6 +248,7 @@ class Registry:
         other.sweepers.extend(self.sweepers)
         other.places.update(self.places)
         other.naming_rows.update(self.naming_rows)
+        other.leased.update(self.leased)
         other.ages.update(self.ages)
         other.mirrored.update(self.mirrored)
         other.stays_within, other.volume_of, other.awaited_row = self.stays_within, self.volume_of, self.awaited_row

@@ -44,6 +44,8 @@ from qunfs.protocol.model.messages import (
     Culled,
     Enqueue,
     Followed,
+    LeaseNotice,
+    LeaseRenewal,
     Listed,
     LivesReply,
     Query,
@@ -72,6 +74,7 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.operation import Code, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import new_tuple
+from qunfs.protocol.model.read_leases import GRANT, LEASES_MAX
 
 _unpack: Final = msgpack.unpackb
 _OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
@@ -366,6 +369,10 @@ def _watch_untrusted(body: object) -> Watch:
     return Watch(_object_untrusted(obj), name)
 
 
+def _renewal_untrusted(body: object) -> LeaseRenewal:
+    return LeaseRenewal(*_fields_untrusted(body, int, float, bool))
+
+
 def _clock_untrusted(body: object) -> ClockQuestion:
     _fields_untrusted(body)
     return ClockQuestion()
@@ -397,6 +404,7 @@ _TO_SERVER: Final[dict[int, Callable[[object], ToServer]]] = {
     int(Type.HOLD): _hold_untrusted,
     int(Type.ENQUEUE): _enqueue_untrusted,
     int(Type.WATCH): _watch_untrusted,
+    int(Type.LEASE): _renewal_untrusted,
     int(Type.TURNS): _ask_turns_untrusted,
     int(Type.CLOCK): _clock_untrusted,
     int(Type.BEGIN): _begin_untrusted,
@@ -463,6 +471,8 @@ def parse_reply_body_untrusted(
         return QueryReply(tuple([_result_untrusted(result, objects[i]) for i, result in enumerate(value)]))
     if kind is Type.UPDATE_REPLY:
         return _update_reply_untrusted(value, objects[0] if objects else (), expected)
+    if kind is Type.LEASE_REPLY:
+        return _lease_notice_untrusted(value)
     if kind is Type.VOUCH_REPLY:
         return VouchReply(*_fields_untrusted(value, bytes, bytes))
     if kind is Type.SYNC_REPLY:
@@ -599,6 +609,15 @@ def _sync_reply_untrusted(value: object) -> SyncReply:
         ):
             raise MalformedMessage("row of a wrong shape")
     return SyncReply(known, digest, rows, more)
+
+
+def _lease_notice_untrusted(value: object) -> LeaseNotice:
+    _, recalled, granted, _, _ = fields = _fields_untrusted(value, int, tuple, bytes, float, bool)
+    for obj in _list_untrusted(recalled, 2 * LEASES_MAX):
+        _object_untrusted(obj)
+    if len(_bytes_untrusted(granted, 2 * DEFAULT_LIMITS.queries_per_message_max * GRANT.size)) % GRANT.size:
+        raise MalformedMessage("truncated lease")
+    return new_tuple(LeaseNotice, fields)
 
 
 def _clock_reply_untrusted(value: object) -> ClockReply:

@@ -30,7 +30,9 @@ UNCHECKED_PIECES: Final = 15
 """The protocol from which every client can merge delta blocks that overlay a lost block, so writers need not check."""
 XATTR_FLAGS: Final = 15
 """The protocol from which GETATTR also says whether an object has extended attributes."""
-PROTOCOL: Final = 15
+READ_LEASES: Final = 16
+"""The protocol that added read leases."""
+PROTOCOL: Final = 16
 """The newest protocol that this release supports."""
 OLDEST: Final = FIRST
 """The oldest protocol that this release supports."""

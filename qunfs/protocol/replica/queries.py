@@ -13,6 +13,7 @@ from qunfs.protocol.model.history import (
     ZERO_HISTORY,
     ZERO_TIMESTAMP,
     LogicalTimestamp,
+    ReplicaHistory,
     unpack_timestamp,
 )
 from qunfs.protocol.model.lease import belongs_to, with_leases
@@ -137,6 +138,8 @@ class Reader:
         answer = result.answer if whole else rows_digest(((result.answer, None),), False)
         # Charge for the full answer, because computing it was just as much work.
         parts.size += len(result.answer) - len(answer)
+        if not named and len(objects) == 1 and self._earns_lease(operation.method, execution, histories[0]):
+            parts.leasable.append((objects[0], heads[0]))
         onward = None
         if method.follow is not None and execution.code is _OK:
             target = method.follow(execution.answer)
@@ -169,11 +172,19 @@ class Reader:
         views = {obj: self.store.open(obj, head.src)}
         if volume and leaves_volume(volume, onward, views, self._registry):
             return None
-        result = _with_leases(run_query(follower, onward, views), views)
+        execution = run_query(follower, onward, views)
+        result = _with_leases(execution, views)
+        if self._earns_lease(name, execution, history):
+            parts.leasable.append((obj, head.packed_src))
         if history is ZERO_HISTORY and want_auth and not self._may_have_unused(client, now):
             want_auth = False
         shown = parts.show(history, self._authenticator.tags(obj, history).vector if want_auth else b"")
         return obj, shown, head.packed_src, result.code, result.answer
+
+    def _earns_lease(self, method: str, execution: Execution, history: ReplicaHistory) -> bool:
+        """Return whether a permitted query earns a read lease.  One on an id that is not in use does not."""
+        is_answered = execution.code is _OK or (execution.code is Code.FAILED and history is not ZERO_HISTORY)
+        return is_answered and method in self._registry.leased
 
     def _may_have_unused(self, client: int, now: float) -> bool:
         """Return whether a client may get MACs for objects with no history.

@@ -11,6 +11,7 @@ copy of its data, such as a restored backup, is then recognized by its outdated 
 Nothing here blocks.  Replies and timer ticks drive the work.
 """
 
+import math
 import struct
 from collections.abc import Callable, Collection
 from enum import IntEnum
@@ -22,6 +23,7 @@ from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.protocol.model.history import LogicalTimestamp
 from qunfs.protocol.model.messages import Begin, BeginReply, RecallReply, StatusQuery, StatusReply
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
+from qunfs.protocol.model.read_leases import HONOURED_S
 from qunfs.protocol.replica.incarnation_numbering import (
     LIFE_STEP,
     MARK_BITS,
@@ -107,6 +109,8 @@ class Beginning:
         self._life, learnt_to, unsettled, learnt = _read(store)
         _, self._has_served, self._starts = _read_starts(store.note(_STARTS), self._life.start)
         self._now = 0.0
+        self.resumed_at = -math.inf
+        """When this process began to serve, unless it is the server's very first."""
         self.is_unnoted = False
         """True while a quorum has not acknowledged this server's latest start number, which dates its data."""
         self._is_overdue = False
@@ -385,6 +389,8 @@ class Beginning:
         if self.is_unnoted or not (has_learnt or self._quorums.contains_quorum(self._hosts)):
             return
         self.stage = Stage.WHOLE if has_learnt else Stage.LEARNING
+        if self._life.number or count_of(self._life.start) > 1:
+            self.resumed_at = self._now
         self._has_served = True
         self._note()
 
@@ -408,10 +414,15 @@ class Beginning:
         if self.is_unnoted:
             self._ask(Begin(*self._life, settled=True), self._noted(), now)
 
+    def _are_leases_over(self, now: float) -> bool:
+        """Return whether the predecessor's read leases have expired.  A rebuilt version could complete a quorum."""
+        return now >= self.resumed_at + HONOURED_S
+
     def _learn(self, now: float) -> None:
         late = [server for server in self._others if not self._hosts >> server & 1]
         self.outgoing += self._inquiry.ask(Begin(*self._life, settled=True), late, now, _LATE_S)
-        self.learning.go_on(self._hosts, now)
+        if self._are_leases_over(now):
+            self.learning.go_on(self._hosts, now)
         if self.learning.learnt_to == WHOLE:
             self.stage = Stage.WHOLE
         if self.learning.is_worth_noting():

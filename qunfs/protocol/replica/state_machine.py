@@ -51,6 +51,7 @@ from qunfs.protocol.model.messages import (
     ClockReply,
     Culled,
     Enqueue,
+    LeaseRenewal,
     LivesReply,
     Query,
     QueryItem,
@@ -75,7 +76,7 @@ from qunfs.protocol.model.messages import (
 from qunfs.protocol.model.operation import VOID, Code, MethodClass, Operation, Registry
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
-from qunfs.protocol.model.protocol_numbers import ALLOWANCE_REFUSALS, QUEUES
+from qunfs.protocol.model.protocol_numbers import ALLOWANCE_REFUSALS, QUEUES, READ_LEASES
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 from qunfs.protocol.model.recent_cache import Recent
 from qunfs.protocol.replica.abandoned_record_limit import AbandonedRecordLimit
@@ -111,6 +112,7 @@ from qunfs.protocol.replica.incarnation_tracking import WANTS_REPLY, Lives
 from qunfs.protocol.replica.object_sync import OWN, Finished, JobKey, Synchroniser, answer_sync, answer_vouch
 from qunfs.protocol.replica.peer_requests import INQUIRIES
 from qunfs.protocol.replica.queries import Reader
+from qunfs.protocol.replica.read_leases import GrantedLeases
 from qunfs.protocol.replica.reaping import RemovedObjectReaper
 from qunfs.protocol.replica.reaping_rule import due_before, take_missed_removals
 from qunfs.protocol.replica.replica_rebuild import answer_recall
@@ -170,6 +172,11 @@ def _to_servers(outgoing: list[tuple[int, bytes]]) -> list[Send]:
     return sends
 
 
+def _recall_of(obj: int) -> JobKey:
+    """Return the dummy sync job that changes of an object wait for while its read leases are recalled."""
+    return -1 - obj, ZERO_TIMESTAMP, None
+
+
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Replica:
     """The protocol state of one server.
@@ -214,6 +221,7 @@ class Replica:
         self._describe = describe
         self._evidence = Evidence(quorums)
         self.counters: defaultdict[str, int] = defaultdict(int)
+        self.leases: GrantedLeases[Origin] = GrantedLeases(quorums.n, self.counters)
         self._lives = Lives(server, quorums, store, authenticator)
         self._burial = RemovedObjectReaper(server, quorums, store, self._lives.numbers)
         self._bare_store = store
@@ -315,7 +323,10 @@ class Replica:
                     self.patience.try_with(client, USELESS_COST, now)
                 rights = self._rights_of(origin)
                 bytes_max = self.limits.reply_bytes_max
-                reply = self._reader.answer(message.items, rights, bytes_max, client, now).pack(number)
+                parts = self._reader.answer(message.items, rights, bytes_max, client, now)
+                if parts.leasable:
+                    self.leases.grant(origin, number, parts.leasable, now)
+                reply = parts.pack(number)
             elif isinstance(message, Update):
                 outcome = self._update(origin, message, payload, now, wall_ns)
                 if self._queue.fronts and message.request.operation and outcome and outcome.status <= Status.ANSWERED:
@@ -344,6 +355,9 @@ class Replica:
             elif isinstance(message, Watch):
                 self._watch(origin, number, message)
                 reply = None
+            elif isinstance(message, LeaseRenewal):
+                self._renew(origin, message, now)
+                reply = None
             elif isinstance(message, Roll):
                 reply = self._roll(origin, message, now).pack(number)
             elif isinstance(message, ChangeFeedRequest):
@@ -361,7 +375,32 @@ class Replica:
         if self._watches.due:
             sends += self._watches.due
             self._watches.due.clear()
+        if self.leases.outgoing or self.leases.released:
+            sends = self._lease_output(now, wall_ns) + sends  # A client caches only answers that it has leases for.
         return sends
+
+    def _renew(self, origin: Origin, message: LeaseRenewal, now: float) -> None:
+        rights = self._rights_of(origin)
+        is_serving = self._beginning is None or self._beginning.stage >= Stage.LEARNING
+        if rights is not None and is_serving and self.limits.protocol >= READ_LEASES:
+            self.leases.renew(origin, origin.principal, rights, message, now)
+
+    def _lease_output(self, now: float, wall_ns: int) -> list[Send]:
+        """Return the notices about read leases, and the replies to the requests that no longer wait for recalls."""
+        sends = [Send(origin, _NO_SERVER, payload) for origin, payload in self.leases.outgoing]
+        released, self.leases.released, self.leases.outgoing = self.leases.released, [], []
+        for obj in released:
+            sends += self._run_parked(_recall_of(obj), True, now, wall_ns)
+        return sends
+
+    def _recalls(
+        self, record: Candidate, own: list[ReplicaHistory], origin: Origin, payload: bytes, now: float
+    ) -> list[JobKey]:
+        """Recall the read leases on the versions that a record would replace, and return what it must wait for."""
+        if record.kind is Kind.BARRIER or not self.leases.is_needed(now):
+            return []
+        replaced = [obj for place, obj in enumerate(record.objects) if own[place].head.src != record.src]
+        return [_recall_of(obj) for obj in self.leases.recall(replaced, origin, number_untrusted(payload), now)]
 
     def _watch(self, origin: Origin, number: int, message: Watch) -> None:
         obj, awaited_row, key = message.obj, self._registry.awaited_row, b""
@@ -407,6 +446,7 @@ class Replica:
     def disconnected(self, origin: Origin, now: float) -> None:
         """Remove a closed connection from the queue.  The next waiters are called by the next step or tick."""
         self._queue.leave(origin, now)
+        self.leases.disconnected(origin)
 
     def _rights_of(self, origin: Origin) -> Rights | None:
         """Return the sender's rights, or None for a server or a client that is not in the cluster file."""
@@ -422,6 +462,9 @@ class Replica:
         if self._queue.fronts or self._queue.to_call:
             self._queue.tick(now)
             sends += self._call_waiters(now)
+        if self.leases.awaited:
+            self.leases.tick(now)
+            sends += self._lease_output(now, wall_ns)
         if self._lives.are_untold:
             self._lives.tick(now)
         if self._life is not None:
@@ -429,10 +472,11 @@ class Replica:
         return sends + self._bury(now, wall_ns) + self._outgoing()
 
     def sweep(self, now: float, wall_ns: int) -> list[Send]:
-        """Refresh the growth limits, and start reaping if a scan is due.  The driver calls this about once a second."""
+        """Refresh the growth limits, free unused leases, and start reaping if due.  Call this about once a second."""
         self.growth.refresh(wall_ns)
         self._burial.begin_what_is_due(self.limits, now)
-        return self._bury(now, wall_ns)
+        self.leases.sweep(now)
+        return self._lease_output(now, wall_ns) + self._bury(now, wall_ns)
 
     def hurry(self) -> None:
         """Start reaping now, with a scan of all objects.  ``burial_passes`` in the status increases when it is done."""
@@ -481,7 +525,9 @@ class Replica:
         return self._outgoing()
 
     def busy(self) -> bool:
-        """Return whether :meth:`tick` has work: syncs, reaping, a hold, contention, startup or announcements."""
+        """Return whether :meth:`tick` has work: syncs, reaping, waiting requests, contention or announcements."""
+        if self.leases.awaited:
+            return True
         if self._may_reap() or self._holds.link is not None or self._queue.fronts or self._queue.to_call:
             return True
         is_beginning = self._beginning is not None or (self._life is not None and self._life.is_unnoted)
@@ -502,7 +548,7 @@ class Replica:
         syncs = {"syncs_running": len(self._sync), "syncs": self._sync.completed, "synced_bytes": self._sync.bytes}
         beginning = {} if self._beginning is None else self._beginning.progress()
         details: dict[str, Any] = {"suspects": suspects, "lives": self._lives.all(), "litter": self._litter.told()}
-        details["burial_passes"] = self._burial.passes
+        details["burial_passes"], details["read_leases"] = self._burial.passes, self.leases.count
         if growth := self.growth.report():
             details["growth"] = growth
         unnoted = {"unnoted": True} if self.is_unnoted else {}
@@ -566,6 +612,7 @@ class Replica:
         """Collect the queued messages to peers, and hide or reveal unrebuilt objects according to the startup stage."""
         asked = _to_servers(self._sync.outgoing) + _to_servers(self._lives.outgoing)
         if self._life is not None:
+            self.leases.wait_out_unknown(self._life.resumed_at)
             while self._lives.renewed:
                 self._life.renewed(self._lives.renewed.pop())
             asked += _to_servers(self._life.outgoing)
@@ -721,6 +768,8 @@ class Replica:
             self.counters["answered"] += 1
             self._burial.promises += take_missed_removals(self.store, made, own)
             return UpdateReply(Status.ANSWERED, run.code, run.answer, self._current(candidate.objects))
+        if recalls := self._recalls(candidate, own, origin, payload, now):
+            return self._park(origin, payload, recalls)
         if not method.raw and not self._litter.admits(request, own, views, wall_ns):
             return UpdateReply(Status.BUSY)
         if volume and not self.growth.admits(origin.principal, candidate, own, views, wall_ns):
@@ -755,6 +804,8 @@ class Replica:
                 return self._park_for_versions(request, candidate, origin, payload, now)
             if candidate.starts_segment:
                 redo += [{} for _ in candidate.objects]
+        if recalls := self._recalls(candidate, own, origin, payload, now):
+            return self._park(origin, payload, recalls)
         if not self._litter.admits(request, own, {}, wall_ns):
             return UpdateReply(Status.BUSY)
         return self._accept(made, own, redo, b"")
@@ -811,6 +862,8 @@ class Replica:
             wanted, hosts, asker = record.src, message.hosts, origin.principal
             jobs = [self._sync.want_version(obj, wanted, hosts, b"", now, asker) for obj in lacking]
             return self._park(origin, payload, jobs)
+        if recalls := self._recalls(record, own, origin, payload, now):
+            return self._park(origin, payload, recalls)
         self._vouched.pop(record.lt)
         return self._accept(Setup(record, tuple([history.latest for history in own])), own, [], b"", adopted=True)
 

@@ -12,6 +12,7 @@ from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory, method
 from qunfs.protocol.model.messages import BeginReply, LivesReply, RecallReply, StatusReply
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
+from qunfs.protocol.model.read_leases import HONOURED_S
 from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, Life, count_of, life_after, start_after
 from qunfs.protocol.replica.incarnation_tracking import Lives
 from qunfs.protocol.replica.startup import Beginning, Outdated, Stage
@@ -83,6 +84,7 @@ class Begun:
         self.told(dict.fromkeys(range(1, self.quorums.n), (0, THIRD)))
         self.heard(range(1, self.quorums.n))
         assert self.beginning.stage is Stage.LEARNING
+        self.now += HONOURED_S
 
     def shown(self, histories: Sequence[Mapping[int, ReplicaHistory]]) -> None:
         """The histories that each of the others shows, from server 1 on; all that it has."""

@@ -1,0 +1,20 @@
+"""The times and limits of read leases, on which clients and replicas must agree (docs/internals/read-leases.md)."""
+
+import struct
+from typing import Final
+
+from qunfs.protocol.model.history import LT_BYTES
+
+TERM_S: Final = 0.5
+"""How long a client relies on a server's leases, from sending a renewal."""
+HONOURED_S: Final = 1.1 * TERM_S
+"""How long the server respects them, from receiving it.  The difference allows for unequal clock rates."""
+LEASES_MAX: Final = 1 << 16
+"""Maximum number of leases on one connection."""
+GRANT: Final = struct.Struct(f">Q{LT_BYTES}s")
+"""One lease in a notice: the object's id and the packed timestamp of its version."""
+
+
+def precedes(earlier: int, later: int) -> bool:
+    """Return whether a request was numbered shortly before another.  Request numbers wrap around."""
+    return 0 < (later - earlier) & 0xFFFFFFFF < 1 << 28

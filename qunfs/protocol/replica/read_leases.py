@@ -1,0 +1,269 @@
+"""The read leases that a replica has granted, and their recall (docs/internals/read-leases.md).
+
+Nothing is stored on disk.  Instead, a replica that may have forgotten leases delays all changes for one term.
+"""
+
+import math
+from collections import Counter, defaultdict, deque
+from itertools import islice
+from typing import Final, Generic, TypeVar
+
+from qunfs.protocol.model.messages import LeaseNotice, LeaseRenewal
+from qunfs.protocol.model.read_leases import GRANT, HONOURED_S, LEASES_MAX, precedes
+from qunfs.protocol.model.recent_cache import Recent
+from qunfs.protocol.replica.admission import ANY_OBJECT, Rights
+
+_Origin = TypeVar("_Origin")
+
+QUIET_S: Final = 1.0
+"""How long an object must have been unchanged to be leased.  Leases on a busy one would only be recalled."""
+_CHANGES_KEPT: Final = 8192
+_TOTAL_MAX: Final = 1 << 19
+"""Maximum number of leases at a replica.  A client may hold no more than remain free."""
+_BATCH: Final = 1024
+"""Number of leases that are recalled together to make room, and of recalls that may stay unsent."""
+_IDLE_S: Final = 600.0
+"""Time without a term after which a connection's leases are recalled, to make room for others."""
+_SHARE: Final = 0.15
+"""Share of the time for which one client may delay updates, summed over all replicas.  A connection gets half."""
+_CONNECTION_BURST_S: Final = 0.1
+_CLIENT_BURST_S: Final = 0.8
+"""It exceeds a connection's burst plus a term, so that one slow mount cannot use it up."""
+
+
+class _Budget:
+    """A leaky bucket of the time for which updates have waited."""
+
+    def __init__(self, share: float, burst_s: float) -> None:
+        self._share, self._burst_s = share, burst_s
+        self._empty_at = -math.inf
+
+    def charge(self, since: float, now: float) -> None:
+        self._empty_at = max(self._empty_at, since) + (now - since) / self._share
+
+    def is_left(self, now: float) -> bool:
+        return (self._empty_at - now) * self._share < self._burst_s
+
+
+class _Reader(Generic[_Origin]):
+    """The leases of one connection."""
+
+    def __init__(self, origin: _Origin, client: int, rights: Rights, own: _Budget, shared: _Budget) -> None:
+        self.origin, self.client, self.rights, self.own, self.shared = origin, client, rights, own, shared
+        self.until = -math.inf
+        self.is_closed = False
+        self.serial = self.last_query = 0
+        self.ended_by = 0
+        """The number of the notice that has asked it to end its last term, or 0."""
+        self.objects: dict[int, None] = {}
+        self.unsent: list[int] = []
+        self.recalls: deque[tuple[int, float, list[int]]] = deque()
+        """The recalls that it may not have obeyed yet: the notice's number, the end of the term, and the objects."""
+
+    def has_budget(self, now: float) -> bool:
+        return self.own.is_left(now) and self.shared.is_left(now)
+
+
+class GrantedLeases(Generic[_Origin]):
+    """All read leases of a replica, which drains ``outgoing`` and reruns the requests that wait for ``released``."""
+
+    def __init__(self, servers: int, counters: defaultdict[str, int]) -> None:
+        self._share, self._counters = _SHARE / servers, counters
+        self.quiet_s = QUIET_S
+        self._readers: dict[_Origin, _Reader[_Origin]] = {}
+        self._holders: dict[int, list[_Reader[_Origin]]] = {}
+        """Map from object to the readers that hold it, or have not obeyed its recall."""
+        self.count = 0
+        self._count_of: Counter[int] = Counter()
+        self._changed_at: Recent[int, float] = Recent(_CHANGES_KEPT)
+        self._budgets: dict[int, _Budget] = {}
+        self._delaying: dict[_Reader[_Origin], None] = {}
+        self._charged_at = 0.0
+        self._unknown_until = -math.inf
+        self.awaited: set[int] = set()
+        """The objects whose changes wait.  ANY_OBJECT stands for leases that this replica does not know."""
+        self.released: list[int] = []
+        self.outgoing: list[tuple[_Origin, bytes]] = []
+
+    # ---- readers
+
+    def renew(self, origin: _Origin, client: int, rights: Rights, message: LeaseRenewal, now: float) -> None:
+        """Handle an acknowledgement or a request for a term.  From the first on, the connection gets leases."""
+        reader = self._readers.get(origin)
+        if reader is None:
+            shared = self._budgets.setdefault(client, _Budget(self._share, _CLIENT_BURST_S))
+            own = _Budget(self._share / 2, _CONNECTION_BURST_S)
+            reader = self._readers[origin] = _Reader(origin, client, rights, own, shared)
+        self._charge(now)
+        if message.is_last:
+            reader.until, reader.is_closed = -math.inf, True
+        self._settle(reader, reader.serial if message.is_last else message.obeyed, now)
+        if 0 < reader.ended_by <= message.obeyed:
+            reader.until = min(reader.until, now)
+        if reader.rights != rights:
+            reader.rights = rights
+            self._recall(reader, list(reader.objects), now)
+        if not reader.has_budget(now):
+            self._end_term(reader)
+        elif message.sent_at > -math.inf and not reader.is_closed:
+            reader.until, reader.ended_by = now + HONOURED_S, 0
+            self._notify(reader, term_from=message.sent_at)
+
+    def _end_term(self, reader: _Reader[_Origin]) -> None:
+        """Ask a reader to give up the rest of its term."""
+        if not reader.ended_by:
+            reader.ended_by = reader.serial + 1
+            self._notify(reader)
+
+    def grant(self, origin: _Origin, query: int, versions: list[tuple[int, bytes]], now: float) -> None:
+        """Lease the newest versions that a query has read, as far as they are quiet and there is room."""
+        reader = self._readers.get(origin)
+        if reader is None or reader.is_closed:
+            return
+        if not self._has_room(reader):
+            self._make_room(reader, now)
+        granted = [GRANT.pack(obj, version) for obj, version in versions if self._add(reader, obj, now)]
+        if granted:
+            if not precedes(query, reader.last_query):
+                reader.last_query = query
+            self._notify(reader, b"".join(granted), query)
+
+    def _has_room(self, reader: _Reader[_Origin]) -> bool:
+        return len(reader.objects) < LEASES_MAX and self._count_of[reader.client] < _TOTAL_MAX - self.count
+
+    def _make_room(self, asker: _Reader[_Origin], now: float) -> None:
+        """Recall the oldest leases of the client's connection that has most."""
+        own = [asker, *[one for one in self._readers.values() if one.client == asker.client]]
+        reader = max(own, key=lambda one: len(one.objects))
+        if not reader.recalls:
+            self._recall(reader, list(islice(reader.objects, min(_BATCH, 1 + len(reader.objects) // 8))), now)
+
+    def _is_quiet(self, obj: int, now: float) -> bool:
+        changed_at = self._changed_at.get(obj)
+        return obj not in self.awaited and (changed_at is None or now >= changed_at + self.quiet_s)
+
+    def _add(self, reader: _Reader[_Origin], obj: int, now: float) -> bool:
+        if obj not in reader.objects:
+            if not self._is_quiet(obj, now) or not self._has_room(reader):
+                return False
+            reader.objects[obj] = None
+            self._holders.setdefault(obj, []).append(reader)
+            self.count += 1
+            self._count_of[reader.client] += 1
+        return True
+
+    def disconnected(self, origin: _Origin) -> None:
+        """Handle a closed connection.  Its term stays, because the client may not know yet."""
+        if origin in self._readers:
+            self._readers[origin].is_closed = True
+
+    def _notify(
+        self, reader: _Reader[_Origin], granted: bytes = b"", query: int = 0, term_from: float = -math.inf
+    ) -> None:
+        reader.serial += 1
+        notice = LeaseNotice(reader.serial, tuple(reader.unsent), granted, term_from, reader.serial == reader.ended_by)
+        reader.unsent.clear()
+        if not reader.is_closed:
+            self.outgoing.append((reader.origin, notice.pack(query)))
+
+    # ---- changes
+
+    def wait_out_unknown(self, granted_until: float) -> None:
+        """Delay all changes until the terms are over that a predecessor may have granted up to this time."""
+        self._unknown_until = max(self._unknown_until, granted_until + HONOURED_S)
+
+    def is_needed(self, now: float) -> bool:
+        """Return whether changes must call :meth:`recall`."""
+        return len(self._readers) > 0 or now < self._unknown_until
+
+    def recall(self, objects: list[int], origin: _Origin, request: int, now: float) -> list[int]:
+        """Recall the leases on objects that a request would change, and return the objects that it must wait for."""
+        waits = [ANY_OBJECT] if objects and now < self._unknown_until else []
+        for obj in objects:
+            self._changed_at.put(obj, now)
+            if obj in self._holders:
+                self._recall_holders(obj, origin, request, now)
+            if obj in self._holders:
+                waits.append(obj)
+        if waits:
+            self.awaited.update(waits)
+            self._counters["updates_delayed_by_leases"] += 1
+        return waits
+
+    def _recall_holders(self, obj: int, origin: _Origin, request: int, now: float) -> None:
+        self._charge(now)
+        for reader in list(self._holders[obj]):
+            if obj not in reader.objects:
+                continue
+            if self._has_returned(reader, origin, request):
+                del reader.objects[obj]
+                self._release(reader, [obj])
+            else:
+                self._recall(reader, [obj], now)
+        self._delaying.update(dict.fromkeys(self._holders.get(obj, [])))
+
+    def _has_returned(self, reader: _Reader[_Origin], origin: _Origin, request: int) -> bool:
+        """Return whether the request is the reader's own, and later than all queries that have earned it leases."""
+        return reader.origin == origin and not precedes(request, reader.last_query)
+
+    def _recall(self, reader: _Reader[_Origin], objects: list[int], now: float) -> None:
+        if not objects:
+            return
+        for obj in objects:
+            del reader.objects[obj]
+        reader.unsent += objects
+        self._counters["lease_recalls"] += len(objects)
+        if now < reader.until or len(reader.unsent) >= _BATCH:
+            self._notify(reader)
+        if now < reader.until:
+            reader.recalls.append((reader.serial, reader.until, objects))
+        else:
+            self._release(reader, objects)
+
+    def _settle(self, reader: _Reader[_Origin], obeyed: int, now: float) -> None:
+        """End the recalls that are acknowledged or whose term is over.  A later term comes in a later notice."""
+        while reader.recalls and (reader.recalls[0][0] <= obeyed or reader.recalls[0][1] <= now):
+            self._release(reader, reader.recalls.popleft()[2])
+        if not reader.recalls:
+            self._delaying.pop(reader, None)
+
+    def _release(self, reader: _Reader[_Origin], objects: list[int]) -> None:
+        self.count -= len(objects)
+        self._count_of[reader.client] -= len(objects)
+        for obj in objects:
+            self._holders[obj].remove(reader)
+            if not self._holders[obj]:
+                del self._holders[obj]
+                self._wake(obj)
+
+    def _wake(self, obj: int) -> None:
+        if obj in self.awaited:
+            self.awaited.remove(obj)
+            self.released.append(obj)
+
+    # ---- time
+
+    def _charge(self, now: float) -> None:
+        """Charge the time since the last call to the readers that updates wait for, and once to each client."""
+        since, self._charged_at = self._charged_at, now
+        if self._delaying and now > since:
+            for budget in {budget for reader in self._delaying for budget in (reader.own, reader.shared)}:
+                budget.charge(since, now)
+
+    def tick(self, now: float) -> None:
+        """Stop waiting for terms that are over.  Call this often while ``awaited`` is not empty."""
+        self._charge(now)
+        for reader in list(self._delaying):
+            self._settle(reader, 0, now)
+        if now >= self._unknown_until:
+            self._wake(ANY_OBJECT)
+
+    def sweep(self, now: float) -> None:
+        """Free the leases of closed and idle connections.  Call this about once a second."""
+        self._charge(now)
+        for reader in list(self._readers.values()):
+            self._settle(reader, 0, now)
+            if now >= reader.until + (0.0 if reader.is_closed else _IDLE_S):
+                self._recall(reader, list(reader.objects), now)
+                if reader.is_closed:
+                    del self._readers[reader.origin]

@@ -1,0 +1,183 @@
+"""Broken rules of read leases."""
+
+from qunfs.delegation.caching_client import CachingClient
+from qunfs.protocol.client import query_attempts
+from qunfs.protocol.client import read_leases as held
+from qunfs.protocol.client.read_leases import HeldLeases
+from qunfs.protocol.client.state_machine import Client
+from qunfs.protocol.model.quorum import ThresholdQuorums
+from qunfs.protocol.replica.read_leases import GrantedLeases, _Reader
+from qunfs.protocol.replica.startup import Beginning
+from qunfs.protocol.replica.state_machine import Replica
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+
+PAGE = "docs/internals/read-leases.md"
+RULES, RIGHTS, COSTS, MEMORY = (f"{PAGE}, {one}" for one in ("rules", "rights", "what readers cost writers", "memory"))
+TESTS = "tests/protocol/test_read_leases.py::test_"
+QUEUED = "tests/delegation/test_read_leases.py::test_"
+CROSSING = f"{TESTS}a_grant_that_crosses_an_own_update_does_not_outlive_it"
+
+
+@mutant("only quiet objects are leased", RULES, f"{TESTS}an_object_that_has_just_changed_is_not_leased")
+def busy_objects_are_leased() -> None:
+    """Every update waits for a recall."""
+    returns(GrantedLeases._is_quiet, True)
+
+
+@mutant("terms end", RULES, f"{TESTS}a_term_counts_from_the_renewal_and_not_from_its_reply")
+def terms_never_end() -> None:
+    """An idle reader misses changes."""
+    returns(HeldLeases._in_term, 0b111111)
+
+
+@mutant("an update recalls leases", RULES, f"{TESTS}an_update_recalls_the_leases_on_its_objects_only")
+def updates_recall_nothing() -> None:
+    """Readers miss changes."""
+    returns(Replica._recalls, [], inside=Replica._method)
+
+
+@mutant("a copy recalls leases", RULES, f"{TESTS}a_repair_recalls_too[copy]")
+def copies_recall_nothing() -> None:
+    """Readers miss a repaired update."""
+    returns(Replica._recalls, [], inside=Replica._repair)
+
+
+@mutant("an adoption recalls leases", RULES, f"{TESTS}a_repair_recalls_too[adopted]")
+def adoptions_recall_nothing() -> None:
+    """Readers miss an adopted update."""
+    returns(Replica._recalls, [], inside=Replica._adopt)
+
+
+@mutant(
+    "a change waits for its recalls", RULES, f"{TESTS}a_reader_that_is_cut_off_delays_one_update_until_its_term_is_over"
+)
+def recalls_are_not_awaited() -> None:
+    """A reader that is cut off misses changes."""
+    wrap(GrantedLeases.recall, lambda real, *given: real(*given)[:0])
+
+
+@mutant(
+    "recalls between terms are delivered",
+    RULES,
+    f"{TESTS}an_idle_reader_costs_nothing_and_revalidates_all_in_one_round_trip",
+)
+def idle_readers_hear_of_no_recall() -> None:
+    """A new term revives old leases."""
+    wrap(GrantedLeases._recall, lambda real, self, reader, *rest: real(self, reader, *rest) or reader.unsent.clear())
+
+
+@mutant("a gap ends leases", RULES, f"{TESTS}a_lost_recall_ends_the_leases")
+def gaps_are_ignored() -> None:
+    """A lost recall goes unnoticed."""
+    returns(HeldLeases.end, None)
+
+
+@mutant("old notices are ignored", RULES, f"{TESTS}a_repeated_grant_is_ignored")
+def old_notices_count() -> None:
+    """A late grant undoes a recall."""
+    wrap(HeldLeases._is_in_sequence, lambda real, *given: real(*given) or True)
+
+
+@mutant("leases end with their connection", RULES, f"{TESTS}a_new_connection_has_none_of_the_old_leases")
+def leases_survive_reconnects() -> None:
+    """A new term covers leases that nobody recalls."""
+    returns(HeldLeases.disconnected, None)
+
+
+@mutant("leases end with their incarnation", RULES, f"{TESTS}a_new_incarnation_ends_the_leases_of_the_old_one")
+def predecessors_still_lease() -> None:
+    """A replaced server counts beside its successor."""
+    returns(HeldLeases.end, None, inside=Client._reset_for_new_incarnations)
+
+
+@mutant("a repairable set must lease", RULES, f"{TESTS}a_liar_and_a_server_that_misses_the_update_keep_no_lease_alive")
+def few_leases_suffice() -> None:
+    """A liar keeps a lease alive."""
+    replace(ThresholdQuorums.contains_repairable, ThresholdQuorums.exceeds_malevolent, inside=HeldLeases._is_leased)
+
+
+@mutant("a quorum must give terms", RULES, f"{TESTS}leases_need_terms_from_a_quorum")
+def few_terms_suffice() -> None:
+    """A reader need not learn of a new incarnation."""
+    returns(ThresholdQuorums.contains_quorum, True, inside=HeldLeases.current)
+
+
+@mutant("a writer gives up its lease", RULES, f"{TESTS}an_own_update_returns_the_lease_without_a_recall")
+def writers_keep_their_leases() -> None:
+    """A mount misses its own change."""
+    returns(HeldLeases.changing, None)
+
+
+@mutant("a writer ignores earlier grants", RULES, f"{CROSSING}[False]")
+def earlier_grants_count() -> None:
+    """A grant in transit outlives the update."""
+    returns(HeldLeases._is_returned, False)
+
+
+@mutant("a writer's later lease is recalled", RULES, f"{CROSSING}[True]")
+def writers_are_never_recalled() -> None:
+    """A delayed update ends a lease silently."""
+    replace(GrantedLeases._has_returned, lambda self, reader, origin, request: reader.origin == origin)
+
+
+@mutant("a restart waits out terms", RULES, f"{TESTS}restarted_servers_wait_out_the_terms_that_they_forgot")
+def restarts_forget_terms() -> None:
+    """A reader misses a change just after a restart."""
+    returns(GrantedLeases.wait_out_unknown, None)
+
+
+@mutant("a rebuild waits out terms", RULES, f"{TESTS}a_successor_rebuilds_nothing_while_its_predecessor_s_terms_run")
+def rebuilds_forget_terms() -> None:
+    """A successor completes an update that its predecessor held up."""
+    returns(Beginning._are_leases_over, True)
+
+
+@mutant("a closed connection keeps its term", RULES, f"{TESTS}a_closed_connection_keeps_its_term_and_is_then_forgotten")
+def closing_ends_the_term() -> None:
+    """A reader that has not noticed misses changes."""
+    replace(GrantedLeases.disconnected, lambda self, origin: setattr(self._readers[origin], "until", 0.0))
+
+
+@mutant("no caching under others' write-back", RULES, f"{QUEUED}nothing_is_cached_that_another_mount_may_write_back")
+def write_back_marks_are_ignored() -> None:
+    """A reader misses queued updates."""
+    returns(query_attempts._may_be_queued, False)
+
+
+@mutant("no lease beside own queued updates", RULES, f"{QUEUED}a_mount_s_queued_update_hides_its_own_lease")
+def own_queue_is_ignored() -> None:
+    """A mount misses its queued update."""
+    replace(CachingClient.read_lease, Client.read_lease)
+
+
+@mutant("answers are cached for each user", RIGHTS, f"{TESTS}an_answer_serves_only_its_own_user")
+def users_share_answers() -> None:
+    """One user reads what only another may."""
+    wrap(held._key_of, lambda real, call: real(call)[:2])
+
+
+@mutant("new rights end leases", RIGHTS, f"{TESTS}leases_end_with_the_rights[narrowed]")
+def leases_outlast_rights() -> None:
+    """A client goes on reading what it no longer may."""
+    returns(GrantedLeases._recall, None, inside=GrantedLeases.renew)
+
+
+@mutant("a client's delays are limited", COSTS, f"{TESTS}a_hoarder_gets_its_share_of_a_fifth_at_each_replica[9-256]")
+def only_connections_have_budgets() -> None:
+    """Many connections stall all writers."""
+    replace(_Reader.has_budget, lambda self, now: self.own.is_left(now))
+
+
+@mutant(
+    "a connection's delays are limited", COSTS, f"{TESTS}a_far_mount_loses_its_leases_but_others_with_its_keys_do_not"
+)
+def only_clients_have_budgets() -> None:
+    """One far mount uses up the budget of all."""
+    replace(_Reader.has_budget, lambda self, now: self.shared.is_left(now))
+
+
+@mutant("a replica's leases are limited", MEMORY, f"{TESTS}a_replica_recalls_old_leases_to_stay_within_its_limits")
+def leases_are_unlimited() -> None:
+    """A reader fills the replicas' memory."""
+    returns(GrantedLeases._has_room, True)

@@ -1,0 +1,389 @@
+"""The rules of read leases, with real replicas and clients in simulated time (docs/internals/read-leases.md)."""
+
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from qunfs.protocol.client import read_leases as held
+from qunfs.protocol.client.repair_plan import Identity
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import LeaseNotice, LeaseRenewal, LivesReply, Type
+from qunfs.protocol.model.operation import Credentials
+from qunfs.protocol.model.protocol_numbers import READ_LEASES
+from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.model.read_leases import TERM_S, precedes
+from qunfs.protocol.replica import read_leases as granted
+from qunfs.protocol.replica.state_machine import Origin
+from tests.support.harness import RIGHTS, Harness, Process, appending, fetching
+from tests.support.ledgers import SIMULATED, unpack
+
+A, B = 6, 12
+"""Their preferred quorum is 0 to 4."""
+ALL = frozenset(range(6))
+LEASED = SIMULATED.copy()
+LEASED.leased.add("ledger.fetch")
+
+
+class Cluster(Harness):
+    def __init__(self):
+        super().__init__(threshold(1), LEASED, clients=[1, 2, 3])
+        for replica in self.replicas.values():
+            replica.begin()
+        self.links = 0
+        self.writer, self.reader = Mount(self, 1), Mount(self, 2)
+        self._tick_all()
+        self.wait(0.1)
+
+    def _tick_all(self):
+        for server, replica in self.replicas.items():
+            if replica.busy():
+                self.dispatch(server, self.tick(server))
+        self.clock.after(0.05, self._tick_all)
+
+    def wait(self, seconds):
+        over = []
+        self.clock.after(seconds, lambda: over.append(True))
+        self.until(lambda: over, seconds + 1)
+
+    def count(self, name):
+        return sum(replica.counters[name] for replica in self.replicas.values())
+
+
+class Mount(Process):
+    def __init__(self, cluster, index):
+        cluster.links += 1
+        client = cluster.new_client(Identity(index, cluster.links.to_bytes(16)), Random(1))
+        super().__init__(cluster, client, Origin(False, index, cluster.links))
+        self.deaf_to, self.missed, self.results = frozenset(), [], {}
+
+    def receive(self, server, payload):
+        if server in self.deaf_to and payload[0] == Type.LEASE_REPLY:
+            self.missed.append((server, payload))
+        else:
+            super().receive(server, payload)
+
+    def completed(self, done):
+        self.results[done.ticket] = done
+
+    def finish(self, ticket):
+        self.go_on()
+        self.harness.until(lambda: ticket in self.results)
+        return self.results.pop(ticket)
+
+    def cached(self, obj=A, **changes):
+        """Return the number of entries that the leases show, or None."""
+        answer = self.client.leased_answer(replace(fetching([obj]), **changes), self.now())
+        self.go_on()
+        return answer and len(unpack(answer.value)[0])
+
+    def ask(self, *objects, **changes):
+        self.cached()
+        return self.finish(self.client.submit_query([replace(fetching([o]), **changes) for o in objects], self.now()))
+
+    def lease(self, *objects):
+        self.ask(*objects)
+        assert all(self.cached(obj) is not None for obj in objects)
+
+    def keep_reading(self):
+        self.cached()
+        self.harness.clock.after(0.05, self.keep_reading)
+
+    def write(self, *objects):
+        """Append to the objects, and return the seconds that it took."""
+        began = self.now()
+        assert self.finish(self.client.submit_update(appending(objects, b"x"), began)).error is None
+        return self.now() - began
+
+
+@pytest.fixture
+def cluster():
+    return Cluster()
+
+
+@pytest.fixture
+def reader(cluster):
+    cluster.reader.lease(A, B)
+    return cluster.reader
+
+
+@pytest.mark.parametrize("objects", [(B,), (1, B)])
+def test_an_update_recalls_the_leases_on_its_objects_only(cluster, reader, objects):
+    assert cluster.writer.write(*objects) < 0.005
+    assert (reader.cached(A), reader.cached(B)) == (0, None)
+
+
+def test_a_reader_that_is_cut_off_delays_one_update_until_its_term_is_over(cluster, reader):
+    reader.deaf_to = ALL
+    reader.keep_reading()
+    assert cluster.writer.write(A) < 0.605
+    assert reader.cached() is None
+
+
+def test_a_dead_reader_costs_one_wait_for_all_objects(cluster, reader):
+    reader.is_stopped = True
+    assert cluster.writer.write(A) + cluster.writer.write(B) < 0.605
+
+
+def test_an_idle_reader_costs_nothing_and_revalidates_all_in_one_round_trip(cluster, reader):
+    cluster.wait(0.6)
+    cluster.writer.write(A)
+    assert cluster.count("updates_delayed_by_leases") == 0
+    assert reader.cached(B) is None
+    cluster.wait(0.002)
+    assert (reader.cached(A), reader.cached(B)) == (None, 0)
+
+
+def test_a_term_counts_from_the_renewal_and_not_from_its_reply(cluster, reader):
+    cluster.wait(0.6)
+    reader.reply_s = TERM_S + 0.1
+    reader.cached()
+    cluster.wait(TERM_S + 0.06)
+    cluster.writer.write(A)
+    cluster.wait(0.05)
+    assert reader.cached() is None
+
+
+def test_a_lost_recall_ends_the_leases(cluster, reader):
+    cluster.wait(0.6)
+    cluster.writer.write(A)
+    reader.deaf_to = ALL
+    reader.cached()
+    cluster.wait(0.3)
+    reader.deaf_to = ()
+    reader.cached()
+    cluster.wait(0.002)
+    assert reader.cached() is None
+
+
+def test_a_repeated_grant_is_ignored(cluster):
+    reader = cluster.reader
+    reader.deaf_to = ALL
+    reader.ask(A)
+    reader.deaf_to = ()
+    for message in reader.missed:
+        reader.receive(*message)
+    cluster.writer.write(A)
+    for message in reader.missed:
+        reader.receive(*message)
+    assert not any(grantor.versions for grantor in reader.client.leases._grantors)
+
+
+def test_a_liar_and_a_server_that_misses_the_update_keep_no_lease_alive(cluster, reader):
+    cluster.writer.client.disconnected(1, cluster.now)
+    cluster.replicas[0].leases = granted.GrantedLeases(6, cluster.replicas[0].counters)
+    cluster.writer.write(A)
+    assert reader.cached() is None
+
+
+def test_a_liar_cannot_end_a_lease(reader):
+    reader.receive(0, LeaseNotice(1 << 40, (A,), b"", float("nan")).pack())
+    assert reader.cached() == 0
+
+
+def test_leases_need_terms_from_a_quorum(cluster, reader):
+    cluster.down = {4, 5}
+    reader.keep_reading()
+    cluster.wait(0.6)
+    assert reader.cached() is None
+
+
+@pytest.mark.parametrize("repair", ["adopted", "copy"])
+def test_a_repair_recalls_too(cluster, reader, repair):
+    """Three servers accept an update, which leaves the reader its lease from the other three."""
+    reader.client.disconnected(0, cluster.now)
+    reader.ask(A)
+    cluster.writer.ask(A)
+    cluster.down = {3, 4, 5}
+    cluster.writer.client.disconnected(5, cluster.now)
+    cluster.writer.client.submit_update(appending([A], b"x"), cluster.writer.now())
+    cluster.writer.go_on()
+    cluster.wait(0.01)
+    cluster.writer.is_stopped, cluster.down = True, ()
+    assert reader.cached() == 0
+    if repair == "copy":
+        for replica in cluster.replicas.values():
+            replica._adoption_rate.charge(3, 0, 1e9, cluster.now)
+    reader.keep_reading()
+    other = Mount(cluster, 3)
+    other.client.disconnected(5, cluster.now)
+    assert unpack(other.ask(A).result[0].value) == ((b"x",),)
+    assert cluster.count(repair)
+    assert reader.cached() is None
+
+
+def test_an_object_that_has_just_changed_is_not_leased(cluster, reader):
+    cluster.writer.write(A)
+    reader.ask(A)
+    assert reader.cached() is None
+    cluster.wait(granted.QUIET_S)
+    reader.lease(A)
+
+
+def test_an_own_update_returns_the_lease_without_a_recall(cluster, reader):
+    reader.write(A)
+    assert (reader.cached(), cluster.count("lease_recalls")) == (None, 0)
+
+
+@pytest.mark.parametrize("is_overtaken", [False, True])
+def test_a_grant_that_crosses_an_own_update_does_not_outlive_it(cluster, is_overtaken):
+    mount = cluster.reader
+    mount.lease(A)
+    if is_overtaken:
+        mount.request_s = 0.02
+    else:
+        mount.client.submit_query([fetching([A])], mount.now())
+    ticket = mount.client.submit_update(appending([A], b"x"), mount.now())
+    mount.go_on()
+    if is_overtaken:
+        mount.request_s = 0.0005
+        mount.lease(A)
+    mount.finish(ticket)
+    assert mount.cached() is None
+
+
+def test_request_numbers_wrap_around():
+    assert [precedes(*pair) for pair in ((1, 2), (2, 1), (2, 2), (2**32 - 1, 1), (1, 2**32 - 1))] == [1, 0, 0, 1, 0]
+
+
+def test_restarted_servers_wait_out_the_terms_that_they_forgot(cluster, reader):
+    reader.is_stopped = True
+    for server in ALL:
+        cluster.start_on(server, cluster.stores[server]).begin()
+    cluster.wait(0.1)
+    cluster.writer.write(A)
+    assert reader.cached() is None
+
+
+def test_a_successor_rebuilds_nothing_while_its_predecessor_s_terms_run(cluster):
+    cluster.writer.write(A)
+    cluster.start(0).begin()
+    cluster.wait(TERM_S)
+    assert cluster.replicas[0].status()["stage"] == "learning"
+    assert cluster.history(0, A) != cluster.history(1, A)
+    cluster.until(lambda: cluster.history(0, A) == cluster.history(1, A))
+
+
+def test_a_new_incarnation_ends_the_leases_of_the_old_one(reader):
+    for server in range(1, 6):
+        reader.receive(server, LivesReply((7, 0, 0, 0, 0, 0)).pack())
+    assert [A in grantor.versions for grantor in reader.client.leases._grantors[:2]] == [False, True]
+
+
+def test_a_closed_connection_keeps_its_term_and_is_then_forgotten(cluster, reader):
+    for replica in cluster.replicas.values():
+        replica.disconnected(reader.origin, cluster.now)
+        replica.sweep(cluster.now, cluster.wall_ns)
+    cluster.writer.write(A)
+    assert reader.cached() is None
+    for replica in cluster.replicas.values():
+        replica.sweep(cluster.now, cluster.wall_ns)
+        assert (replica.status()["read_leases"], replica.leases._readers) == (0, {})
+
+
+def test_a_new_connection_has_none_of_the_old_leases(cluster, reader):
+    cluster.wait(0.6)
+    for server in ALL:
+        reader.client.disconnected(server, cluster.now)
+    cluster.writer.write(A)
+    Process.__init__(reader, cluster, reader.client, Origin(False, 2, 99))
+    reader.keep_reading()
+    cluster.wait(2)
+    assert reader.cached() is None
+
+
+def test_nobody_waits_for_a_reader_that_has_finished(cluster, reader):
+    reader.client.leases.close()
+    assert reader.cached() is None
+    assert cluster.writer.write(A) < 0.005
+
+
+@pytest.mark.parametrize("who", ["client", "servers"])
+def test_there_are_no_leases_before_their_protocol(cluster, who):
+    old = replace(DEFAULT_LIMITS, protocol=READ_LEASES - 1)
+    if who == "client":
+        cluster.reader.client.use_limits(old)
+    for replica in cluster.replicas.values() if who == "servers" else ():
+        replica.limits = old
+    cluster.reader.ask(A)
+    assert not any(replica.leases._readers for replica in cluster.replicas.values())
+
+
+# ---- rights
+
+
+def test_an_answer_serves_only_its_own_user(reader):
+    assert reader.cached(credentials=Credentials(7, 7)) is None
+
+
+def test_a_refused_query_earns_no_lease(cluster):
+    cluster.rights[2] = replace(RIGHTS, uids=(5, 6))
+    assert cluster.reader.ask(A).error is not None
+    assert not any(replica.leases.count for replica in cluster.replicas.values())
+
+
+@pytest.mark.parametrize("rights", [None, replace(RIGHTS, uids=(5, 6))], ids=["removed", "narrowed"])
+def test_leases_end_with_the_rights(cluster, reader, rights):
+    cluster.rights[2] = rights
+    reader.keep_reading()
+    cluster.wait(TERM_S)
+    assert reader.cached() is None
+
+
+def test_another_user_s_queries_do_not_keep_a_forbidden_answer_alive(cluster, reader):
+    reader.keep_reading()
+    for replica in cluster.replicas.values():
+        replica._rights = {2: replace(RIGHTS, uids=(5, 6))}
+        cluster.wait(TERM_S)
+        reader.ask(A, credentials=Credentials(5, 5))
+    assert reader.cached() is None
+
+
+# ---- costs and limits
+
+
+def test_a_far_mount_loses_its_leases_but_others_with_its_keys_do_not(cluster, reader):
+    far, objects = Mount(cluster, 2), range(60, 300, 6)
+    far.lease(*objects)
+    far.request_s = far.reply_s = 0.075
+    far.keep_reading()
+    reader.keep_reading()
+    assert sum(cluster.writer.write(obj) for obj in objects) < 0.45
+    assert far.cached(objects[-1]) is None
+    cluster.wait(1)
+    assert reader.cached() == 0
+
+
+@pytest.mark.parametrize("connections", [1, 256])
+@pytest.mark.parametrize("ack_s", [0.02, 9])
+def test_a_hoarder_gets_its_share_of_a_fifth_at_each_replica(cluster, connections, ack_s):
+    leases, now, waited_s = granted.GrantedLeases(6, cluster.replicas[0].counters), 0.0, 0.0
+    for obj in range(1, 6000):
+        origin, began = obj % connections, now
+        leases.renew(origin, 2, RIGHTS, LeaseRenewal(0, now), now)
+        leases.grant(origin, obj, [(obj, b"")], now)
+        while leases.recall([obj], "writer", obj, now):
+            now += 0.02
+            leases.renew(origin, 2, RIGHTS, LeaseRenewal(1 << 60 if now - began >= ack_s else 0, now), now)
+        assert now - began < 0.6
+        waited_s, now = waited_s + now - began, now + 0.05
+    assert 0 < 6 * waited_s / now < 0.2
+
+
+@pytest.mark.pure
+@pytest.mark.parametrize(("limit", "value"), [("LEASES_MAX", 16), ("_TOTAL_MAX", 32)])
+def test_a_replica_recalls_old_leases_to_stay_within_its_limits(cluster, reader, monkeypatch, limit, value):
+    monkeypatch.setattr(granted, limit, value)
+    for obj in range(60, 600, 6):
+        reader.ask(obj)
+        assert cluster.replicas[0].leases.count <= 16 + 3
+    reader.ask(594)
+    assert (reader.cached(A), reader.cached(594)) == (None, 0)
+    cluster.writer.lease(A)
+
+
+@pytest.mark.pure
+def test_a_client_drops_old_answers_to_stay_within_its_limit(reader, monkeypatch):
+    monkeypatch.setattr(held, "_BYTES_MAX", 3 * held._BYTES_PER_ANSWER)
+    reader.lease(18)
+    assert (reader.cached(A), reader.cached(B)) == (None, 0)
