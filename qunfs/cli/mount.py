@@ -58,7 +58,7 @@ def mount(
       entry_timeout=S      seconds to cache names; 0 disables (1)
       nocto                use those caches for opens and missing names too
       cache_mb=N           disk space for caching replicated contents (1024)
-      nodeleg              hold no delegations, which make other clients wait
+      nodeleg              hold no delegations or read leases, which delay others
       locallocks           make locks hold only within this mount
       asyncdio             overlap direct I/O; long appends may then fail
       soft                 fail a request with EIO when it has waited too long

@@ -43,7 +43,7 @@ def nfs(
         bool, typer.Option("--standby", help="Wait until the contents folder is free, then take over.")
     ] = False,
     nodeleg: Annotated[
-        bool, typer.Option("--nodeleg", help="Hold no delegations, so that no other client waits for this one.")
+        bool, typer.Option("--nodeleg", help="Hold no delegations or read leases, which make other clients wait.")
     ] = False,
     portmapper: Annotated[
         Portmapping | None,

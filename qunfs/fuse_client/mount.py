@@ -77,7 +77,7 @@ class MountOptions:
     fsname: str = "qunfs"
     """The device name shown in the mount table."""
     delegations: Mode = Mode.WRITE_THROUGH
-    """The delegation mode.  Delegations need a :class:`LeaseHoldingClient`, and are off if a cache timeout is 0."""
+    """Delegations and read leases need a :class:`LeaseHoldingClient`.  NONE or a cache timeout of 0 turns both off."""
     flags: frozenset[str] = frozenset()
     """Mount options that are passed to the kernel, such as ``ro``."""
     patience: float = math.inf

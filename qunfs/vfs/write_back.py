@@ -386,7 +386,7 @@ async def _resign(client: LeaseHoldingClient) -> None:
 async def writing_back(
     client: LeaseHoldingClient | None, mode: Mode, folder: Path, tag: bytes, outbox: QueuedBlockUploader | None = None
 ) -> AsyncIterator[WriteBack]:
-    """Enable delegations and the journal for the duration of the block.  Raises LocalError.
+    """Enable delegations, read leases and the journal for the duration of the block.  Raises LocalError.
 
     The caller must hold the lock of the contents folder.
     """
@@ -407,6 +407,7 @@ async def writing_back(
         yield WriteBack()
         return
     client.delegate(mode, tag, backlog)
+    client.uses_read_leases = mode is not Mode.NONE
     write_back, storing = WriteBack(client, mode, outbox), trio.CancelScope()
     # Use a system task: it must survive the block's cancellation, and a nursery would wrap the block's errors.
     if outbox is not None:
