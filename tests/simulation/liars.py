@@ -12,6 +12,7 @@ from qunfs.adversary.lies import damaged, mutated, objects_of, spoilt_rows
 from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.history import ReplicaHistory
+from qunfs.protocol.model.in_flight import PING_OBJECT
 from qunfs.protocol.model.messages import (
     QUEUE_UP,
     Adopt,
@@ -198,6 +199,9 @@ class Liar(Server):
             return self._withheld(send)
         if vice == "mutate":
             return self._lying(vice, send, self._mutated(send.payload))
+        is_ping = (message.obj == PING_OBJECT) if isinstance(message, Vouch) else self._objects == ((PING_OBJECT,),)
+        if is_ping and PING_OBJECT not in self.world.oracles.established:  # There is no history to forge from.
+            return [send]
         number, reply = parse_reply_untrusted(send.payload, self._objects, self.world.quorums.n)
         lie = self._lie(vice, reply, message)
         name = _TO_SERVERS.get(type(lie), vice)
