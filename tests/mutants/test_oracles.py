@@ -17,7 +17,16 @@ from qunfs.protocol.replica import delegation_checks
 from tests.mutants.catalogue import MUTANTS
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.running import _in_child
-from tests.simulation.plans import burials_plan, first_violation, locks_plan, mirrors_plan, outages_plan, resizes_plan
+from tests.simulation.plans import (
+    burials_plan,
+    first_violation,
+    locks_plan,
+    mirrors_plan,
+    outages_plan,
+    read_leases_plan,
+    resizes_plan,
+)
+from tests.simulation.read_leases import WORLDS
 from tests.simulation.world import Plan
 
 
@@ -206,3 +215,30 @@ def test_the_oracles_of_resizes_notice(name: str, why: str) -> None:
 def test_the_oracles_of_mirrors_notice(name: str, why: str) -> None:
     found = violation_with(MUTANTS[name].apply, map(mirrors_plan, range(100)), lambda found: found.startswith(why))
     assert found.startswith(why)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("name", "seed"),
+    [
+        ("terms_never_end", 0),
+        ("updates_recall_nothing", 0),
+        ("copies_recall_nothing", 45),
+        ("recalls_are_not_awaited", 0),
+        ("idle_readers_hear_of_no_recall", 25),
+        ("gaps_are_ignored", 5),
+        ("leases_survive_reconnects", 5),
+        ("few_leases_suffice", 0),
+        ("writers_keep_their_leases", 0),
+        ("closing_ends_the_term", 40),
+        ("restarts_forget_terms", 0),
+        ("restarts_forget_terms", 76),
+        ("restarts_forget_terms", 4),
+        ("write_back_marks_are_ignored", 13),
+        ("own_queue_is_ignored", 18),
+    ],
+)
+def test_the_oracles_of_read_leases_notice(name: str, seed: int) -> None:
+    """If the likely seed takes another course, later runs of the same kind are tried."""
+    found = violation_with(MUTANTS[name].apply, map(read_leases_plan, range(seed, 500, len(WORLDS))))
+    assert found.startswith(("stale:", "loss:", "resurrection:"))

@@ -20,12 +20,13 @@ GENERAL: Final = ("ledgers", "files")
 MODES: Final = ("safety", "liveness")
 _CONFIGURATIONS: Final = {(1, None): 3, (2, None): 2, (1, 2): 1, (3, None): 1, (4, None): 1, (B_MAX, None): 1}
 _WORKLOADS: Final = {
-    "ledgers": 12,
-    "files": 8,
+    "ledgers": 10,
+    "files": 7,
     "receipts": 4,
-    "disks": 10,
+    "disks": 9,
     "burials": 4,
     "delegations": 4,
+    "read-leases": 4,
     "snapshots": 1,
     "siege": 1,
     "locks": 1,

@@ -81,11 +81,11 @@ class DelegationsWorld(FilesWorld):
         self._gathers = self.chance.random() < 0.7
         is_abused = self.chance.random() < 0.35
         self.has_forged_passes = is_abused and self.chance.random() < 0.5
-        self.clients = [DelegationClient(self, index, 0, 0) for index in (*HOLDERS, VISITOR)]
+        self.clients = [self.CLIENT(self, index, 0, 0) for index in (*HOLDERS, VISITOR)]
         self.clients += [Abuser(self, ROGUES, 0, 0)] if is_abused else []
         self._writers = len(self.clients)
         """The first so many clients may write.  The reader follows them."""
-        self.clients.append(DelegationClient(self, READER, 0, 0))
+        self.clients.append(self.CLIENT(self, READER, 0, 0))
         self.clients += [Pest(self, PEST, 0, 0)] if self._gathers and self.chance.random() < 0.3 else []
 
     # ---- what its parts ask

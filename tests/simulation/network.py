@@ -120,6 +120,8 @@ class Network:
         self._wires = Wires(clock, lambda _: self.weather.bytes_per_s or math.inf)
         self.links: dict[int, Link] = {}
         self.on_delivery: Callable[[Address, Address, bytes], None] | None = None
+        self.notice_s: Callable[[Node], float] = lambda _: BROKEN_NOTICE_S
+        """How long a node takes to notice that its link is broken."""
 
     def connect(self, caller: Node, called: Node) -> Link:
         """A new link; the caller has made sure that both ends are up and can reach each other."""
@@ -173,7 +175,7 @@ class Network:
         if self._chance.random() >= self.weather.late_after_break:
             link.queues[True].clear()
         for end in (link.caller, link.called):
-            self._clock.after(BROKEN_NOTICE_S, lambda end=end: end.on_broken(link))  # type: ignore[misc]
+            self._clock.after(self.notice_s(end), lambda end=end: end.on_broken(link))  # type: ignore[misc]
 
     # ---- partitions
 

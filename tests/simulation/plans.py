@@ -33,6 +33,10 @@ def locks_plan(seed: int, b: int = 1) -> Plan:
     return Plan(seed, b, mode=("safety", "liveness")[seed % 2], workload="locks")
 
 
+def read_leases_plan(seed: int, b: int = 1) -> Plan:
+    return Plan(seed, b, mode=MODES[seed % 2], workload="read-leases")
+
+
 def outages_plan(seed: int, b: int = 1, t: int | None = None) -> Plan:
     return Plan(seed, b, t, workload="outages")
 

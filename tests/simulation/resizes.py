@@ -27,7 +27,7 @@ from tests.simulation.resizes_clients import ResizeClient
 from tests.simulation.resizes_files import Lease, Lock, two_files
 from tests.simulation.resizes_ledgers import Ledgers, reading
 from tests.simulation.resizes_mover import Key, SimulatedTime
-from tests.simulation.resizes_servers import COPY, OPEN, SEAL, ServerSet
+from tests.simulation.resizes_servers import COPY, OPEN, SEAL, Gated, ServerSet, TwoFaced
 from tests.simulation.world import Plan
 from tests.support.ledgers import unpack
 from tests.support.reference_model import DEAD
@@ -46,6 +46,8 @@ LAST_READER: Final = 9
 
 class ResizeWorld:
     """This is one run.  It has what the runner needs of a world."""
+
+    SERVER, LIAR = Gated, TwoFaced
 
     def __init__(self, plan: Plan, trace: Callable[[str], None] | None = None) -> None:
         self.plan, self._trace = plan, trace

@@ -40,6 +40,7 @@ def with_ledgers(production: Registry) -> Registry:
     registry = production.copy()
     registry.update(WRITE, any_id=True)(_write)
     registry.query("ledger.fetch")(fetch)
+    registry.leased.add("ledger.fetch")
     return registry
 
 

@@ -55,7 +55,7 @@ class ServerSet:
         """The key that seals or opens never reaches these servers."""
         keys = {(i, j): chance.randbytes(32) for i in range(quorums.n) for j in range(i, quorums.n)}
         self.servers = [
-            (TwoFaced if i in self.liars else Gated)(self, i, {j: keys[min(i, j), max(i, j)] for j in order})
+            (world.LIAR if i in self.liars else world.SERVER)(self, i, {j: keys[min(i, j), max(i, j)] for j in order})
             for i in range(quorums.n)
         ]
 

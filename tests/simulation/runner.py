@@ -23,6 +23,7 @@ from tests.simulation.locks import LocksWorld
 from tests.simulation.mirrors import MirrorWorld
 from tests.simulation.oracles import Violation
 from tests.simulation.outages import OutagesWorld
+from tests.simulation.read_leases import with_read_leases
 from tests.simulation.receipts import ReceiptsWorld
 from tests.simulation.resizes import ResizeWorld
 from tests.simulation.siege import SiegeWorld
@@ -45,6 +46,7 @@ WORKLOADS: Final[dict[str, Callable[..., World | ResizeWorld]]] = {
     "boots": BootsWorld,
     "burials": with_burials,
     "delegations": DelegationsWorld,
+    "read-leases": with_read_leases,
     "locks": LocksWorld,
     "outages": OutagesWorld,
     "resizes": ResizeWorld,

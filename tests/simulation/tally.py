@@ -157,6 +157,7 @@ _OF_VOLUMES: Final = (
     *("queries answered by stale replicas", "updates accepted by stale replicas"),
     *("updates one replica short", "updates through a repairable set"),
 )
+_OF_READ_LEASES: Final = ("read lease hits", "read lease recalls", "updates_delayed_by_leases", "false lease notices")
 PATHS: Final = {
     "ledgers": SOMETIMES,
     "files": SOMETIMES + _OF_FILES,
@@ -167,6 +168,7 @@ PATHS: Final = {
     "boots": _OF_BOOTS,
     "burials": _OF_BURIALS,
     "delegations": _OF_DELEGATIONS,
+    "read-leases": _OF_READ_LEASES,
     "locks": _OF_LOCKS,
     "outages": _OF_OUTAGES,
     "resizes": _OF_RESIZES,
@@ -242,6 +244,7 @@ LIES: Final = {
         "nagging",
     ),
     "outages": ("gone", "false tombstones", "false closings"),
+    "read-leases": ("forge", "answer", "claim"),
     "resizes": (),
     "mirrors": (),
     "volumes": ("forge", "answer", "claim", "false vouching", "rogue adopt", "rogue trespass", "rogue spy"),

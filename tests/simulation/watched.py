@@ -130,6 +130,8 @@ class WatchedReplica(Replica):
     ) -> None:
         super().__init__(server, quorums, authenticator, registry, store, rights, limits)
         self._changes_of, self._stepped, self._lied_to = store, stepped, lied_to
+        self._nested: list[Change] = []
+        """The changes of the parked requests that the present step has run.  They are reported already."""
 
     def step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
         if not isinstance(payload, Lie):
@@ -139,8 +141,10 @@ class WatchedReplica(Replica):
 
     def _step(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
         before, answered, counted = len(self._changes_of.changes), self.counters["answered"], self._counted()
+        siblings, self._nested = self._nested, []
         sends = super().step(origin, payload, now, wall_ns)
-        changes = self._changes_of.changes[before:]
+        changes = [change for change in self._changes_of.changes[before:] if change not in self._nested]
+        self._nested = siblings + self._changes_of.changes[before:]
         # what is refused is not counted
         if changes or self.counters["answered"] > answered or self._counted() == counted:
             self._stepped(self.server, payload, changes, replies_to(origin, payload, sends))

@@ -136,7 +136,12 @@ def rebuilds_forget_terms() -> None:
 @mutant("a closed connection keeps its term", RULES, f"{TESTS}a_closed_connection_keeps_its_term_and_is_then_forgotten")
 def closing_ends_the_term() -> None:
     """A reader that has not noticed misses changes."""
-    replace(GrantedLeases.disconnected, lambda self, origin: setattr(self._readers[origin], "until", 0.0))
+
+    def disconnected(leases: GrantedLeases, origin: object) -> None:
+        if origin in leases._readers:
+            leases._readers[origin].until = 0.0
+
+    replace(GrantedLeases.disconnected, disconnected)
 
 
 @mutant("no caching under others' write-back", RULES, f"{QUEUED}nothing_is_cached_that_another_mount_may_write_back")
