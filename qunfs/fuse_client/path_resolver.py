@@ -1,8 +1,9 @@
 """Resolve the whole path of an open in one round trip (docs/internals/file-layer.md).
 
 The kernel sends one LOOKUP for each component, and waits for each reply.  When a directory in the path has to be
-revalidated, the mount reads the path from the caller's memory, predicts the other directories from the name cache, and
-looks up all names at once.  The results answer the remaining LOOKUPs of that system call only.
+revalidated and no read lease covers it, the mount reads the path from the caller's memory, predicts the other
+directories from the name cache, and looks up all names at once.  The results answer the remaining LOOKUPs of that
+system call only.
 """
 
 from collections import OrderedDict

@@ -9,6 +9,7 @@ and a *commit* (one SETATTR to the replicas) makes it clean again. docs/internal
   ``replicated_backend.py``.
 * ``content_store.py``, ``power_cuts.py``: file data on the client's own disk (``ContentStore``), and crash recovery.
 * ``inodes.py``, ``name_cache.py``, ``namespace.py``: cached attributes and names; create, link, remove and rename.
+* ``leased_answers.py``: the attributes and names that read leases show to be current.
 * ``write_back.py``, ``journal.py``: the queue of updates that are acknowledged before they are sent.
 * ``write_errors.py``: acknowledged writes that were lost, and how programs are notified of them.
 * ``lock_coherence.py``: the commits and cache invalidation that file locks require.

@@ -110,7 +110,8 @@ class HeldLeases:
             self._evict(obj)
             cached = self._cached[obj] = LeasedVersion(version)
         if key not in cached.answers:
-            size = len(call.argument) + len(answer) + _BYTES_PER_ANSWER
+            # A parsed listing takes several times its bytes.
+            size = len(call.argument) + len(answer) * (6 if call.large else 1) + _BYTES_PER_ANSWER
             cached.answers[key] = answer, child
             cached.size += size
             self._size += size

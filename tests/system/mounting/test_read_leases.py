@@ -1,0 +1,207 @@
+"""Real mounts and an NFS server that read under leases, as their counters show, while another mount changes things."""
+
+import errno
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+import pytest
+import trio
+
+from qunfs import cluster
+from qunfs.cluster.config_updates import add_client
+from qunfs.host import mounts
+from qunfs.protocol.replica.read_leases import QUIET_S
+from tests.support.acls import ACCESS, encode
+from tests.support.clusters import started
+from tests.support.fuse_mounts import REPOSITORY, is_mounted
+from tests.support.nfs_caller import Caller, ok
+from tests.support.nfs_cluster import Server
+from tests.support.nfs_tcp import Link
+from tests.support.programs import PATIENCE_S, eventually, skip_without_fuse, stopped
+from tests.support.syscalls import as_user, refused
+from tests.system.checker import slow_link
+
+pytestmark = pytest.mark.long
+
+HITS, RECALLS = "read lease hits", "read lease recalls"
+CHANGES = [
+    lambda top: (top / "a/f").write_text("new"),
+    lambda top: (top / "a/g").write_text("made"),
+    lambda top: os.truncate(top / "a/f", 1),
+    lambda top: (top / "other").rename(top / "a/f"),
+    lambda top: (top / "a/f").unlink(),
+    lambda top: (top / "a/f").rename(top / "a/g"),
+    lambda top: ((top / "a").rename(top / "b"), (top / "a").mkdir()),
+]
+
+
+class Site:
+    """A cluster.  Each reader is another client, so that it has its own budget for delaying updates."""
+
+    def __init__(self, made):
+        self.cluster, self.unused = made, [client.name for client in made.clients]
+
+    @contextmanager
+    def mount(self, options="rw", program=("qunfs.cli.main",), client=None):
+        client = client or self.unused.pop(0)
+        path = self.cluster.directory.with_name(client)
+        path.mkdir()
+        words = ["mount", self.cluster.directory, path, "--client", client, "-f", "-o", options]
+        with subprocess.Popen([sys.executable, "-m", *program, *words], cwd=REPOSITORY) as process:
+            try:
+                eventually(lambda: is_mounted(path))
+                yield path, process.pid
+            finally:
+                process.terminate()
+
+    def counter(self, pid, name):
+        return sum(record.statistics.get(name, 0) for record in mounts.records(self.cluster) if record.pid == pid)
+
+    def until_leased(self, pid, read):
+        """Repeat a read until the published counters show hits, and no round trip, since the last ones."""
+        time.sleep(QUIET_S)
+
+        def is_leased():
+            for _ in range(2):  # The second report covers nothing but these reads.
+                hits, trips = self.counter(pid, HITS), self.counter(pid, "round_trips")
+                eventually(lambda hits=hits: (read(), self.counter(pid, HITS) > hits)[1])
+            return self.counter(pid, "round_trips") == trips
+
+        eventually(is_leased)
+
+
+@pytest.fixture(scope="module")
+def site():
+    skip_without_fuse()
+    with tempfile.TemporaryDirectory() as base:
+        Path(base).chmod(0o755)
+        cluster.create(Path(base, "c"), b=1, clients=12, contents="replicated")
+        made = add_client(Path(base, "c"), "limited", uids=(0, 1999))
+        with started(made, range(made.n)):
+            yield Site(made)
+
+
+@pytest.fixture(scope="module")
+def writer(site):
+    with site.mount("nodeleg") as (path, _):
+        yield path
+
+
+def filled(writer):
+    top = Path(tempfile.mkdtemp(dir=writer))
+    top.chmod(0o755)
+    (top / "a").mkdir()
+    (top / "a/f").write_text("old")
+    (top / "other").write_text("other")
+    return top.name
+
+
+def view(top):
+    texts = {}
+    for name in ("f", "g"):
+        with suppress(FileNotFoundError):
+            texts[name] = (top / "a" / name).read_text()
+    return texts, sorted(os.listdir(top / "a"))
+
+
+def check_changes(site, writer, mounting, changes):
+    names = [filled(writer) for _ in changes]
+    with mounting as (reader, pid):
+        site.until_leased(pid, lambda: [view(reader / name) for name in names])
+        for name, change in zip(names, changes, strict=True):
+            before = view(reader / name)
+            change(writer / name)
+            assert before != view(reader / name) == view(writer / name)
+        eventually(lambda: site.counter(pid, RECALLS))
+
+
+@pytest.mark.parametrize("options", ["rw", "ro", "writeback"])
+def test_a_reader_sees_each_change_at_once(site, writer, options):
+    check_changes(site, writer, site.mount(options), CHANGES)
+
+
+def test_so_does_one_on_a_slow_link(site, writer):
+    with ExitStack() as stack:
+        link = slow_link.SlowLink([one for server in site.cluster.servers for one in server.addresses], stack)
+        check_changes(site, writer, site.mount(program=(slow_link.__name__, json.dumps(link.ports), "qunfs")), CHANGES)
+
+
+def test_a_reader_sees_its_own_changes(site, writer):
+    names = [filled(writer) for _ in CHANGES]
+    with site.mount("writeback") as (reader, pid):
+        site.until_leased(pid, lambda: [view(reader / name) for name in names])
+        for name, change in zip(names, CHANGES, strict=True):
+            before = view(reader / name)
+            change(reader / name)
+            assert before != view(reader / name) == view(writer / name)
+
+
+def test_a_stopped_reader_neither_blocks_changes_nor_misses_them(site, writer):
+    names = [filled(writer) for _ in CHANGES]
+    with site.mount() as (reader, pid), ThreadPoolExecutor(len(names)) as pool:
+        site.until_leased(pid, lambda: [view(reader / name) for name in names])
+        views = []
+        with stopped(pid):
+            for name, change in zip(names, CHANGES, strict=True):
+                change(writer / name)
+                views.append(pool.submit(view, reader / name))
+        assert [each.result(PATIENCE_S) for each in views] == [view(writer / name) for name in names]
+
+
+def test_nodeleg_takes_no_lease(site, writer):
+    name = filled(writer)
+    with site.mount("nodeleg") as (reader, pid):
+        time.sleep(QUIET_S)
+        eventually(lambda: view(reader / name) and site.counter(pid, "round_trips") > 100)
+        assert not site.counter(pid, HITS)
+
+
+def test_leases_give_nobody_more_rights(site, writer):
+    names = [filled(writer) for _ in range(3)]
+    files = [site.cluster.directory.with_name("limited") / name / "a/f" for name in names]
+
+    def is_refused(path):
+        with refused(errno.EACCES):
+            path.read_text()
+
+    with site.mount(client="limited") as (_, pid):
+        site.until_leased(pid, lambda: as_user(1000, lambda: [file.read_text() for file in files]))
+        as_user(2000, partial(is_refused, files[0]))
+        (writer / names[1] / "a").chmod(0o744)
+        as_user(1000, partial(is_refused, files[1]))
+        os.setxattr(writer / names[2] / "a/f", ACCESS, encode("u::rw u:1000: g::r m::r o::r"))
+        as_user(1000, partial(is_refused, files[2]))
+
+
+async def read_over_nfs(port, top, name):
+    with trio.fail_after(PATIENCE_S), trio.socket.socket() as sock:
+        await sock.connect(("127.0.0.1", port))
+        link = Link(sock, Caller(None))
+        found = await link.call("lookup", ok(await link.call("mnt", f"/{top}/a".encode())).handle, name)
+        if found.status == "NOENT":
+            return None
+        ok(await link.call("getattr", ok(found).handle))
+        return ok(await link.call("read", found.handle, 0, 99)).data
+
+
+def test_an_nfs_server_sees_each_change_at_once(site, writer, tmp_path):
+    name, export = filled(writer), "/ 127.0.0.1(rw,insecure,no_root_squash)"
+    server = Server(site.cluster.directory, site.unused.pop(0), tmp_path / "log", "--export", export)
+    try:
+        read = partial(trio.run, read_over_nfs, server.port(), name)
+        site.until_leased(server.process.pid, lambda: (read(b"f"), read(b"g")))
+        (writer / name / "a/f").write_text("new")
+        assert (read(b"f"), read(b"g")) == (b"new", None)
+        (writer / name / "a/f").rename(writer / name / "a/g")
+        assert (read(b"f"), read(b"g")) == (None, b"new")
+        eventually(lambda: site.counter(server.process.pid, RECALLS))
+    finally:
+        server.kill()
