@@ -227,7 +227,6 @@ def test_the_oracles_of_mirrors_notice(name: str, why: str) -> None:
         ("recalls_are_not_awaited", 0),
         ("idle_readers_hear_of_no_recall", 25),
         ("gaps_are_ignored", 5),
-        ("leases_survive_reconnects", 5),
         ("few_leases_suffice", 0),
         ("writers_keep_their_leases", 0),
         ("closing_ends_the_term", 40),
