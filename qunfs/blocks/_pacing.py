@@ -3,7 +3,7 @@
 import math
 from typing import Final
 
-from qunfs.net.tcp import Sending
+from qunfs.net.tcp import Traffic
 
 _TARGET_S: Final = 0.1
 """The queueing delay to aim at, as in LEDBAT (RFC 6817)."""
@@ -25,18 +25,18 @@ class Pacer:
         self._delivered = 0
         self._rate = self._floor = self._updated = self._competes_until = 0.0
 
-    def limit(self, sending: Sending, idle_s: float, now: float) -> float:
+    def limit(self, traffic: Traffic, idle_s: float, now: float) -> float:
         """Return the bytes per second to allow.  ``idle_s`` is the round trip on an idle link."""
         passed, self._updated = min(now - self._updated, _COMPETE_S), now
-        self._rate = (self._rate * _ADJUST_S + max(0, sending.delivered - self._delivered)) / (_ADJUST_S + passed)
-        self._delivered = sending.delivered
+        self._rate = (self._rate * _ADJUST_S + max(0, traffic.delivered - self._delivered)) / (_ADJUST_S + passed)
+        self._delivered = traffic.delivered
         # The kernel's round trip lags by seconds on a thin link, and the average rate is too low after a pause.
-        round_trip_s = min(sending.round_trip_s, sending.in_flight / max(1.0, self._rate))
+        round_trip_s = min(traffic.round_trip_s, traffic.in_flight / max(1.0, self._rate))
         excess_s = round_trip_s - idle_s - _TARGET_S
         if excess_s < -_TARGET_S / 2 or now < self._competes_until:
             self._limit, self._floor = self._limit * 2**passed, 0.0
         elif excess_s > 0 or self._limit < math.inf:
-            rate = sending.in_flight / round_trip_s
+            rate = traffic.in_flight / round_trip_s
             self._floor = max(self._floor, self._rate / _YIELD_MAX)
             self._limit = max(_RATE_MIN, rate * max(0.5, 1 - excess_s / _ADJUST_S))
             if rate < self._floor:

@@ -278,9 +278,9 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         """Before each tick, report the progress of the TCP connections and adjust their rates."""
         if self._pacers and self._client.next_tick() <= (now := time.monotonic()):
             for connection, pacer in self._pacers.items():
-                server, sending = connection.peer.index, connection.sending()
-                self._client.carried(server, connection.bytes_in + sending.acknowledged)
-                connection.limit_rate(pacer.limit(sending, self._client.idle_round_trip_s(server), now))
+                server, traffic = connection.peer.index, connection.traffic()
+                self._client.carried(server, connection.bytes_in + traffic.acknowledged)
+                connection.limit_rate(pacer.limit(traffic, self._client.idle_round_trip_s(server), now))
         super()._let_time_pass()
 
     def on_connected(self, connection: Connection) -> None:

@@ -4,16 +4,15 @@ Only what several servers have in common lengthens a timeout, so that liars cann
 """
 
 import math
-import socket
-import struct
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from qunfs.net.reactor import Reactor
+from qunfs.net.tcp import Traffic
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
 
 if TYPE_CHECKING:
@@ -25,8 +24,6 @@ _SLOWER_MAX: Final = 3
 """How many times as long as the others a server may always take."""
 _SAMPLE_S: Final = 0.2
 _KEPT_S: Final = 60.0
-_TCP_INFO: Final = struct.Struct("=68xI48xQQ")
-"""Three fields of ``struct tcp_info``: tcpi_rtt, tcpi_bytes_acked and tcpi_bytes_received."""
 
 
 @dataclass(eq=False, slots=True)
@@ -71,28 +68,6 @@ def usual_time(quorums: QuorumSystem, times: Mapping[int, float]) -> float:
     return 0.0 if server is None else times[server]
 
 
-class _Traffic(NamedTuple):
-    """A TCP connection's round trip, and its byte counts."""
-
-    round_trip_s: float
-    acknowledged: int
-    received: int
-    written: int
-
-
-def _traffic(reactor: Reactor) -> dict[int, _Traffic]:
-    """Return the traffic with each server that is connected over TCP, or in the middle of a handshake."""
-    sockets = [(one.dialled.peer, one._socket, 0) for one in reactor._handshakes if one.dialled and one._socket]
-    sockets += [(one.peer, one._socket, one.bytes_out) for one in reactor._connections]
-    found = {}
-    for peer, sock, written in sockets:
-        with suppress(OSError, struct.error):
-            info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
-            round_trip_us, acknowledged, received = _TCP_INFO.unpack(info)
-            found[peer.index] = _Traffic(round_trip_us / 1e6, acknowledged, received, written)
-    return found
-
-
 class LinkMonitor:
     """A measure of how slow a client's servers and links are at present, which extends that client's timeouts."""
 
@@ -106,7 +81,7 @@ class LinkMonitor:
         self._timeouts: set[_Timeout] = set()
         self._needs: dict[tuple[int, str], tuple[float, float]] = {}
         """Map from a server and a kind of measurement to the time that it justifies, and when it was taken."""
-        self._traffic: Mapping[int, _Traffic] = {}
+        self._traffic: Mapping[int, Traffic] = {}
         self._sampled = -math.inf
 
     @property
@@ -128,6 +103,10 @@ class LinkMonitor:
         """Return how long to wait before the next sample, which is not positive once a wait has timed out."""
         return min(_SAMPLE_S, max(since, self._busy_at) + max(seconds, self._allowed_s) - time.monotonic())
 
+    def round_trip_s(self, server: int) -> float:
+        """Return a server's TCP round trip at the last sample, or 0.  A liar can raise its own."""
+        return self._traffic.get(server, Traffic()).round_trip_s
+
     def forget(self) -> None:
         """Discard the measurements, because other servers have replaced these."""
         self._needs, self._traffic = {}, {}
@@ -140,7 +119,7 @@ class LinkMonitor:
         """Measure the links, unless that was just done, and extend the timeouts."""
         if now < self._sampled + _SAMPLE_S:
             return
-        before, self._traffic, self._sampled = self._traffic, _traffic(reactor), now
+        before, self._traffic, self._sampled = self._traffic, reactor.traffic(), now
         for server, one in self._traffic.items():
             if one.round_trip_s:
                 self._needs[server, "tcp"] = ROUND_TRIPS * one.round_trip_s, now
@@ -158,7 +137,7 @@ class LinkMonitor:
                 timeout.since = timeout.clock()
             timeout.allow(self._allowed_s)
 
-    def _is_moving(self, server: int, old: _Traffic) -> bool:
+    def _is_moving(self, server: int, old: Traffic) -> bool:
         """Return whether a message has advanced without ending.  Short ones, such as polls and retries, never do."""
         new = self._traffic.get(server, old)
         is_receiving = new.received > old.received and server not in self.heard

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 from qunfs.net.frames import FrameDecoder, frame_header
 from qunfs.net.limits import NetworkLimits
-from qunfs.net.tcp import CUT, Sending, is_cut, limit_rate, sending
+from qunfs.net.tcp import CUT, Traffic, is_cut, limit_rate, traffic
 from qunfs.net.tls import Peer, TlsChannel
 from qunfs.net.version_negotiation import PeerVersions
 from qunfs.protocol.model.errors import MalformedMessage
@@ -182,9 +182,9 @@ class Connection:
         if not (self.local or self.closed):
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, unsent_bytes)
 
-    def sending(self) -> Sending:
-        """Return the state of a TCP socket's output."""
-        return sending(self._socket)
+    def traffic(self) -> Traffic:
+        """Return a TCP socket's round trip and byte counts."""
+        return traffic(self._socket, self.bytes_out)
 
     def limit_rate(self, bytes_per_s: float) -> None:
         """Limit the rate at which a TCP socket sends.  Infinity lifts the limit."""

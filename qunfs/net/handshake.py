@@ -127,6 +127,10 @@ class Handshake:
         """Return whether the handshake has a socket or has ended, so that it no longer waits for an address."""
         return self.over or self._socket is not None
 
+    def traffic(self) -> tcp.Traffic:
+        """Return a TCP socket's round trip and byte counts."""
+        return tcp.traffic(self._socket) if self._socket else tcp.Traffic()
+
     def hurry(self) -> None:
         """Avoid waiting for TCP's retransmission backoff in a slow handshake.
 

@@ -35,6 +35,7 @@ from qunfs.net.dialling import Dial
 from qunfs.net.handshake import Dialled, Handshake
 from qunfs.net.limits import DEFAULT_NETWORK_LIMITS, NetworkLimits
 from qunfs.net.listeners import TcpListeners
+from qunfs.net.tcp import Traffic
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel, TlsIdentity, make_contexts
 from qunfs.net.unix_sockets import LocalListener, call_locally, is_trusted
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
@@ -242,6 +243,12 @@ class Reactor:
     def remove_reader(self, fd: int) -> None:
         """Undo ``add_reader``.  The descriptor must still be open."""
         self.unwatch(fd)
+
+    def traffic(self) -> dict[int, Traffic]:
+        """Return a client's traffic with each server that has accepted a TCP connection, even during the handshake."""
+        found = [(one.dialled.peer, one.traffic()) for one in self._handshakes if one.dialled]
+        found += [(one.peer, one.traffic()) for one in self._connections]
+        return {peer.index: traffic for peer, traffic in found if traffic.acknowledged}
 
     def close(self) -> None:
         """Close all connections and listeners.  The handler gets no more calls, except from a running ``poll``."""

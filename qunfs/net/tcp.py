@@ -35,8 +35,8 @@ _OPTIONS: Final = (
 
 _INFO: Final = struct.Struct("xxBBB")
 """Three fields at the start of ``struct tcp_info``: tcpi_retransmits, tcpi_probes and tcpi_backoff."""
-_SENDING: Final = struct.Struct("=16xI4xIII32xI48xQ64xI")
-"""More of its fields: snd_mss, unacked, sacked, lost, rtt, bytes_acked and delivered."""
+_TRAFFIC: Final = struct.Struct("=16xI4xIII32xI48xQQ56xI")
+"""More of its fields: snd_mss, unacked, sacked, lost, rtt, bytes_acked, bytes_received and delivered."""
 _SO_MAX_PACING_RATE: Final = 47
 _NO_LINGERING: Final = struct.pack("ii", 1, 0)
 
@@ -47,24 +47,27 @@ def set_up(sock: socket.socket) -> None:
         sock.setsockopt(level, option, value)
 
 
-class Sending(NamedTuple):
-    """The state of a socket's output.  Amounts are bytes."""
+class Traffic(NamedTuple):
+    """A TCP connection's round trip, and its byte counts."""
 
-    acknowledged: int
-    delivered: int
+    round_trip_s: float = 0.0
+    acknowledged: int = 0
+    received: int = 0
+    written: int = 0
+    delivered: int = 0
     """Like ``acknowledged``, but in whole packets, and including those behind a lost one."""
-    in_flight: int
+    in_flight: int = 0
     """What is on its way, except for one packet, whose acknowledgement the peer may be delaying."""
-    round_trip_s: float
 
 
-def sending(sock: socket.socket) -> Sending:
-    """Return the state of a socket's output, or zeros if the kernel does not report it."""
+def traffic(sock: socket.socket, written: int = 0) -> Traffic:
+    """Return the traffic of a socket that was given ``written`` bytes, or zeros if the kernel does not report it."""
     with contextlib.suppress(OSError, struct.error):
-        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _SENDING.size)
-        mss, unacked, sacked, lost, rtt_us, acknowledged, delivered = _SENDING.unpack(info)
-        return Sending(acknowledged, delivered * mss, max(0, unacked - sacked - lost - 1) * mss, rtt_us / 1e6)
-    return Sending(0, 0, 0, 0.0)
+        info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TRAFFIC.size)
+        mss, unacked, sacked, lost, rtt_us, acknowledged, received, delivered = _TRAFFIC.unpack(info)
+        in_flight = max(0, unacked - sacked - lost - 1)
+        return Traffic(rtt_us / 1e6, acknowledged, received, written, delivered * mss, in_flight * mss)
+    return Traffic()
 
 
 def limit_rate(sock: socket.socket, bytes_per_s: float) -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from qunfs.blocks._pacing import Pacer
 from qunfs.blocks.dispatcher import TICK_S
-from qunfs.net.tcp import Sending
+from qunfs.net.tcp import Traffic
 
 
 def upload(rate, idle_s, foreign_s=0.0):
@@ -13,7 +13,7 @@ def upload(rate, idle_s, foreign_s=0.0):
     sent = 0.0
     for tick in range(int(60 / TICK_S)):
         round_trip_s = idle_s + foreign_s + queued / rate
-        sending = Sending(carried, carried, sent / TICK_S * round_trip_s, round_trip_s)
+        sending = Traffic(round_trip_s, delivered=carried, in_flight=sent / TICK_S * round_trip_s)
         limit = pacer.limit(sending, idle_s, tick * TICK_S)
         queued += min(limit, 2 * rate) * TICK_S
         sent = min(queued, rate * TICK_S)

@@ -10,8 +10,9 @@ import trio
 from qunfs.driver import base, timeouts
 from qunfs.driver import client as client_module
 from qunfs.driver.client import QuClient
-from qunfs.driver.timeouts import _Traffic, move_on_if_stalled
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.net.reactor import Reactor
+from qunfs.net.tcp import Traffic
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.state_machine import Completion
@@ -21,23 +22,23 @@ BUSY_S = 20
 
 
 def idle(_now):
-    return _Traffic(0.001, 0, 0, 0)
+    return Traffic(0.001, 0, 0, 0)
 
 
 def far(_now):
-    return _Traffic(0.8, 0, 0, 0)
+    return Traffic(0.8, 0, 0, 0)
 
 
 def receiving(now):
-    return _Traffic(0.001, 0, int(100 * min(now, BUSY_S)), 0)
+    return Traffic(0.001, 0, int(100 * min(now, BUSY_S)), 0)
 
 
 def sending(now):
-    return _Traffic(0.001, int(100 * min(now, BUSY_S)), 0, 1 << 20)
+    return Traffic(0.001, int(100 * min(now, BUSY_S)), 0, 1 << 20)
 
 
 def polling(now):
-    return _Traffic(0.001, int(100 * now), 0, int(100 * now))
+    return Traffic(0.001, int(100 * now), 0, int(100 * now))
 
 
 def about(seconds):
@@ -51,7 +52,7 @@ async def core(bench, monkeypatch, nursery, autojump_clock):
         monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=trio.current_time))
     made = QuClient(bench.cluster, None, REGISTRY)
     made.links, made._dial, made._wait_alone = [], Mock(), Mock()
-    monkeypatch.setattr(timeouts, "_traffic", lambda _: dict(enumerate(one(trio.current_time()) for one in made.links)))
+    monkeypatch.setattr(Reactor, "traffic", lambda _: dict(enumerate(one(trio.current_time()) for one in made.links)))
     nursery.start_soon(made.pump)
     yield made
     nursery.cancel_scope.cancel()
@@ -140,7 +141,7 @@ def test_the_round_trip_is_known_during_the_handshake(bench):
     with socket.create_server(("127.0.0.1", 0)) as listener:
         reactor.dial(Peer("server", 3), *listener.getsockname())
         with listener.accept()[0]:
-            traffic = timeouts._traffic(reactor)[3]
+            traffic = reactor.traffic()[3]
     reactor.close()
     assert traffic.round_trip_s > 0
     assert (traffic.acknowledged, traffic.received) == (1, 0)  # The SYN counts as a byte.
