@@ -31,6 +31,7 @@ from qunfs.blocks.placing import copies, lack_of_space, preference, usable_room
 from qunfs.blocks.request_queue import SILENT_S, BlockJob
 from qunfs.cluster import Cluster
 from qunfs.driver.base import ClientNetworkDriver
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.net.connection import Connection
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.change_feed_pages import ChangeFeedPage
@@ -100,7 +101,7 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
         return lack_of_space(self._cluster.quorums, list(self._client.left.values()))
 
     async def ask_for_space(self) -> None:
-        """Request fresh free-space reports, and wait until n-t servers have replied or a few seconds have passed."""
+        """Request fresh free-space reports, and wait until n-t servers have replied or the rest are silent."""
         owed = self._cluster.n - self._cluster.t
 
         async def ask(server: int) -> None:
@@ -111,7 +112,7 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
             if not owed:
                 nursery.cancel_scope.cancel()
 
-        with trio.move_on_after(SILENT_S):
+        with move_on_if_stalled(SILENT_S):
             if len(self._client.left) < owed:
                 await self.first_connections(SILENT_S)
             async with trio.open_nursery() as nursery:

@@ -201,7 +201,7 @@ class Dispatcher:
         if job.over:
             return
         job.pending.discard(server)
-        job.answered = now
+        job.answered, job.excused_s = now, tuple(self.excused_s)
         if status == Status.OK:
             job.taken.add(server)
             job.result = result
@@ -308,9 +308,9 @@ class Dispatcher:
         lanes = self._lanes[job.kind]
         if not self.has_patience:
             return False
-        return self._now - job.answered < _FAILURE_DELAY_S and any(
-            not lanes[server].is_silent() for server in job.pending
-        )
+        alive = [server for server in job.pending if not lanes[server].is_silent()]
+        waited_s = self._now - job.answered
+        return any(waited_s - (self.excused_s[s] - job.excused_s[s]) < _FAILURE_DELAY_S for s in alive)
 
     def _settle(self, job: BlockJob) -> None:
         """Fail a job if enough servers have refused it.  A PUT that may use reserved space first retries with it."""

@@ -52,6 +52,8 @@ class BlockJob:
     followers: list["BlockJob"] = field(default_factory=list)
     """Later GETs of the same block, which share this one's result."""
     follows: bool = False
+    excused_s: tuple[float, ...] = ()
+    """Each server's total wait for the client's link at the time ``answered``."""
 
 
 class RequestQueue:

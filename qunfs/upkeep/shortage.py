@@ -11,6 +11,7 @@ from qunfs.blocks.messages import SpaceNotice, Status, Usage
 from qunfs.blocks.placing import share_of, space_left
 from qunfs.blocks.request_queue import SILENT_S
 from qunfs.cluster import Client, Cluster
+from qunfs.driver.timeouts import move_on_if_stalled
 
 _SHORT_BYTES: Final = 4 << 20
 """Free space below which there is a shortage, because the largest write may soon fail."""
@@ -49,7 +50,7 @@ async def ask_for_shortage(cluster: Cluster, client: str) -> Shortage:
     usages: list[Usage] = []
 
     async def ask(server: int) -> None:
-        with contextlib.suppress(OSError), trio.move_on_after(SILENT_S):
+        with contextlib.suppress(OSError), move_on_if_stalled(SILENT_S, server):
             usages.append(await blocks.usage(server))
 
     async with blocks.running(), trio.open_nursery() as nursery:

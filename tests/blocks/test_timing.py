@@ -116,3 +116,11 @@ def test_a_full_link_does_not_excuse_a_server_that_trickles():
     world.client.submit([BlockJob(GET, one, b"", [s], direct=True) for one in others for s in (2, 3, 4)], world.now)
     assert world.run([BlockJob(GET, name, b"", [0, 1])]) == [blocks[name]]
     assert world.requests[1, GET] == 1
+
+
+def test_last_copies_are_awaited_on_a_slow_link():
+    world = LinkedDispatch(0.5)
+    blocks = blocks_of(0, 16, BLOCK_BYTES)
+    world.stores[0] = dict(blocks)
+    world._at(world.now + 45, lambda: world.client.connected(5, world.now))  # This reconsiders all jobs.
+    transfer(world, GET, blocks)

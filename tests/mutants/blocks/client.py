@@ -113,3 +113,9 @@ def uploads_are_not_paced() -> None:
 def jobs_blame_servers_for_the_link() -> None:
     """A scrub over a slow link leaves out the server that it repairs."""
     returns(BlockServerGroup._excused_s, 0.0)
+
+
+@mutant("a last copy may wait for the link", WHERE, f"{TIMING}::test_last_copies_are_awaited_on_a_slow_link")
+def the_last_copy_is_blamed_for_the_link() -> None:
+    """EIO although the block is on its way."""
+    wrap(Dispatcher._has_hope, lambda real, client, job: real(client, job) and client._now - job.answered < 30)
