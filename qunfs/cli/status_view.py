@@ -49,6 +49,7 @@ from qunfs.health.stop_safety import faults_left
 from qunfs.health.view import ClusterView, ResizeStage, advice_for
 from qunfs.host import mounts
 from qunfs.host.mounts import MountRecord
+from qunfs.protocol.model.evidence import Ground
 from qunfs.protocol.model.quorum import mask_of
 
 _UNWRAPPED: Final = "^MOUNT_KILLED|^RESIZE_|start what does not run"
@@ -170,7 +171,8 @@ def _print_problems(view: ClusterView, found: Sequence[Problem]) -> None:
 
 def _print_overview(view: ClusterView, found: Sequence[Problem], suspected: Sequence[Suspect]) -> None:
     """Print one row for each server's replica and block server, and a summary of mounts and snapshots."""
-    states = {one["server"]: "suspected" for one in suspected}
+    # Writers pass over a slow server, so missing blocks are normal.  Real losses and lies have their own problem codes.
+    states = {one["server"]: "suspected" for one in suspected if one["evidence"] != Ground.MISSING_BLOCKS.value}
     states |= {one.server: one.code.name.lower().replace("_", " ") for one in reversed(found)}
     cells = []
     for server, row in enumerate(view.rows):

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from qunfs.blocks import messages
 from qunfs.cluster import Cluster
-from qunfs.driver.timeouts import LinkMonitor
+from qunfs.driver.timeouts import ROUND_TRIPS, LinkMonitor
 from qunfs.health.replicas import ClusterStatus, cause_of
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
@@ -74,6 +74,7 @@ class RequestBatch:
         self._requests, self._parse, self._seconds = requests, parse, seconds or TIMEOUT_S
         self._awaited: dict[int, float] = {}
         """Map from each server that has yet to reply to the time at which it was dialled or, later, asked."""
+        self._borrowed_s: dict[int, float] = {}
         self._links = LinkMonitor()
         self.round_trips_s: dict[int, float] = {}
         """Map from server to the time from the requests to its first reply."""
@@ -95,7 +96,7 @@ class RequestBatch:
             self._awaited.clear()
 
     def _wait(self, reactor: Reactor, cluster: Cluster, to_blocks: bool, seconds: float) -> None:
-        while self._awaited and (left_s := self._links.left_s(max(self._awaited.values()), seconds)) > 0:
+        while self._awaited and (left_s := self._links.left_s(max(map(self._since, self._awaited)), seconds)) > 0:
             if not self._undialled:
                 reactor.poll(left_s)
                 self._links.sample(reactor, cluster.quorums, time.monotonic())
@@ -107,10 +108,20 @@ class RequestBatch:
             else:
                 reactor.dial(peer, address.host, address.port, cluster.local_directory(server))
 
+    def _since(self, server: int) -> float:
+        """Return when a server's timeout began.
+
+        A far server may borrow the time for its reply to finish the handshake.  A liar's total stays the same.
+        """
+        if server in self.connected_at:
+            return self._awaited[server] - self._borrowed_s[server]
+        return self._awaited[server] + min(self._seconds, ROUND_TRIPS * self._links.round_trip_s(server))
+
     def on_connected(self, connection: Connection) -> None:
         """Send the requests."""
-        self.connected_at[connection.peer.index] = time.time()
-        self._awaited[connection.peer.index] = time.monotonic()
+        server = connection.peer.index
+        self._borrowed_s[server] = max(0.0, -self._links.left_s(self._awaited[server], self._seconds))
+        self.connected_at[server], self._awaited[server] = time.time(), time.monotonic()
         for request in self._requests:
             connection.send(request)
 

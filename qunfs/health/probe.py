@@ -103,10 +103,11 @@ async def probe_blocks(loaded: Cluster, client: Client, seconds: float) -> dict[
                     await blocks.delete(server, [name_of(block)], (await blocks.usage(server)).now_ns + 1)
         unfinished.remove(server)
         if not loaded.quorums.exceeds_faulty(mask_of(list(unfinished))):  # A liar must not get that time for each step.
-            scope.deadline = min(scope.deadline, max(began + seconds, deadline_for_rest(began, 0.0)))
+            scope.deadline = min(scope.deadline, max(began + total_s, deadline_for_rest(began, 0.0)))
 
     async with blocks.running(), trio.open_nursery() as nursery:
         scope, began = nursery.cancel_scope, trio.current_time()
+        total_s = 2 * seconds if blocks.unreached() else seconds  # A handshake has its own time, as in a status query.
         for server in range(loaded.n):
             nursery.start_soon(probe, server)
     if len(over_quota) > loaded.b:

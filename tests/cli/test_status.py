@@ -55,3 +55,12 @@ def test_slow_servers_are_told_from_silent_ones(made, monkeypatch, capsys):
     status_view.tell_all(made.directory, None, as_json=True)
     rows = [(row["round_trip_s"], row["slow"], row["cause"]) for row in json.loads(capsys.readouterr().out)["replicas"]]
     assert rows == [(0.8, True, None), *[(0.02, False, None)] * 4, (None, False, "time-out")]
+
+
+@pytest.mark.parametrize(("evidence", "state"), [("missing-blocks", "running"), ("malformed", "suspected")])
+def test_a_server_that_writers_pass_over_is_not_suspected(made, monkeypatch, capsys, evidence, state):
+    monkeypatch.setattr(direct_queries, "status_as", lambda *_: ClusterStatus(made, [HONEST] * 6))
+    monkeypatch.setattr(direct_queries, "TIMEOUT_S", 0.01)
+    monkeypatch.setattr(status_view, "suspects", lambda *_: [{"server": 5, "evidence": evidence, "proof": False}])
+    status_view.tell_all(made.directory, None, as_json=False, verbose=False)
+    assert [line.split()[2] for line in capsys.readouterr().out.splitlines() if line.startswith("5 ")] == [state]

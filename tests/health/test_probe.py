@@ -10,6 +10,9 @@ from qunfs import cluster
 from qunfs.driver.timeouts import LinkMonitor
 from qunfs.health import probe
 
+FAR_S = 3
+"""The delay of a server that is still in its handshake when the probe begins."""
+
 
 @pytest.mark.parametrize(
     ("delays", "failed", "seconds"),
@@ -17,6 +20,7 @@ from qunfs.health import probe
         pytest.param([2] * 6, [], 14, id="all-slow"),
         pytest.param([1, *[0] * 5], [], 5, id="no-time-to-clean-up"),
         pytest.param([4, *[0] * 5], [0], 5, id="liar"),
+        pytest.param([FAR_S, *[0] * 5], [], 10, id="far"),
         pytest.param([99] * 6, [*range(6)], 5, id="stopped"),
     ],
 )
@@ -33,6 +37,7 @@ async def test_a_block_server_is_late_only_in_comparison(
 
     requests = dict.fromkeys(("put_to", "get_from", "condemn", "delete"), replying([b"block"]))
     blocks = SimpleNamespace(running=nullcontext, usage=replying(SimpleNamespace(free=1 << 30, now_ns=0)), **requests)
+    blocks.unreached = lambda: [server for server, delay in enumerate(delays) if delay == FAR_S]
     monkeypatch.setattr(probe, "BlockClient", lambda *_: blocks)
     made = cluster.create(tmp_path / "c", b=1)
     assert list(await probe.probe_blocks(made, made.client(), 5)) == failed

@@ -45,7 +45,7 @@ class Ground(Enum):
     WRONG_BLOCK = "wrong-block"
     """The server sent a block that does not match its hash.  A correct server verifies what it reads from disk."""
     MISSING_BLOCKS = "missing-blocks"
-    """The server lacked many blocks in a row that it should store and others had.  It may have been down or full."""
+    """The server lacked many blocks in a row that it should store and others had.  Writers may have passed it over."""
 
 
 _PROOF: Final = (Ground.WRONG_ANSWER, Ground.MALFORMED, Ground.WRONG_DATA, Ground.WRONG_BLOCK)
@@ -212,7 +212,7 @@ def text_of(ground: Ground, count: int, others: Sequence[int], detail: str, outv
     if ground is Ground.WRONG_BLOCK:
         return f"{count} blocks that it sent did not match their hashes"
     if ground is Ground.MISSING_BLOCKS:
-        return f"it lacked {count} or more blocks that it should store: it was down or full, has lost them, or lies"
+        return f"it lacked {count} or more blocks that it should store: it was down, slow or full, lost them, or lies"
     if ground is Ground.FUTURE:
         return f"{count} timestamps that it sent were in the future, unless this machine's clock is wrong"
     if ground is Ground.DENIED:

@@ -42,3 +42,9 @@ def any_bytes_restart_timeouts() -> None:
 def the_last_server_has_no_deadline() -> None:
     """A liar delays the check by a timeout for each request."""
     returns(deadline_for_rest, math.inf)
+
+
+@mutant("a far server may borrow time for its handshake", WHERE, "tests/health/test_direct_queries.py", quick=False)
+def a_handshake_borrows_no_time() -> None:
+    """Status calls a far server silent."""
+    returns(LinkMonitor.round_trip_s, 0.0)
