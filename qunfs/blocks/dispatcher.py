@@ -343,6 +343,8 @@ class Dispatcher:
         operation = self._operations.get(job.ticket)
         if operation is not None:
             operation.left -= 1
+            if job.direct:  # One slow server must not make a whole job look stalled.  The job bounds its lag.
+                operation.began = self._now
             if not operation.left:
                 self.cancel(job.ticket, self._now)
                 self._completions.append(Completion(job.ticket, [one.result for one in operation.jobs], None))

@@ -124,3 +124,13 @@ def test_last_copies_are_awaited_on_a_slow_link():
     world.stores[0] = dict(blocks)
     world._at(world.now + 45, lambda: world.client.connected(5, world.now))  # This reconsiders all jobs.
     transfer(world, GET, blocks)
+
+
+def test_a_transfer_to_one_server_is_not_overdue_while_it_advances():
+    world = LinkedDispatch()
+    world.server_rates[0] = MBIT
+    jobs = [BlockJob(PUT, name, block, [0], direct=True) for name, block in blocks_of(0, 8, BLOCK_BYTES).items()]
+    world.client.submit(jobs, world.now)
+    world.rest(10)
+    assert world.client.overdue(world.now)
+    assert not world.client.overdue(world.now - 5)

@@ -119,3 +119,13 @@ def jobs_blame_servers_for_the_link() -> None:
 def the_last_copy_is_blamed_for_the_link() -> None:
     """EIO although the block is on its way."""
     wrap(Dispatcher._has_hope, lambda real, client, job: real(client, job) and client._now - job.answered < 30)
+
+
+@mutant("each block is progress", LINKS, f"{TIMING}::test_a_transfer_to_one_server_is_not_overdue_while_it_advances")
+def only_whole_transfers_are_progress() -> None:
+    """One slow server makes a resize fail."""
+
+    def overdue(client: Dispatcher, since: float) -> list[float]:
+        return [one.jobs[0].began for one in client._operations.values() if one.jobs[0].began <= since]
+
+    replace(Dispatcher.overdue, overdue)
