@@ -27,6 +27,7 @@ class Echoes:
         self.completions: list[Completion] = []
         self.wall_ns = 0
         self._last = 0
+        self._context = SimpleNamespace(leases=None)
 
     def submit_update(self, call: object, now: float) -> int:
         self._last += 1
