@@ -53,9 +53,9 @@ class VolumeHarness(Harness):
         self.rights[CLIENT] = replace(RIGHTS, volume=volume, **rights)
 
     def send(self, payload, objects=(), server=0):
-        """Return the parsed reply, or None."""
+        """Return the parsed reply, which follows any notices about leases, or None."""
         replies = self.deliver(server, Origin(False, CLIENT, 0), payload)
-        return parse_reply_untrusted(replies[0], (objects,), self.quorums.n)[1] if replies else None
+        return parse_reply_untrusted(replies[-1], (objects,), self.quorums.n)[1] if replies else None
 
     def query(self, method, objects, argument=None, version=PROTOCOL, at=b""):
         objects = tuple(sorted(objects))

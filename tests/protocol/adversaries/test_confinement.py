@@ -237,6 +237,7 @@ def _replica_cases():
         (OPEN, messages.AskTurns((FILE,), True), None),
         (OPEN, messages.Enqueue((FILE,), 1, 1, 100), lambda reply: reply.results[0].answer == b"0"),
         (OPEN, messages.Watch(FILE, b""), lambda reply: reply.values == {}),
+        (OPEN, messages.LeaseRenewal(0, 1.0), lambda reply: reply.term_from == 1.0),
         (OPEN, messages.Recall(0, 1, (FILE,)), None),
         (UNCONFINED, messages.Sync(FILE, ZERO_TIMESTAMP, ZERO_TIMESTAMP, b"", True), None),
         (UNCONFINED, messages.Roll(0, 100), lambda reply: bool(reply.listed)),
@@ -259,6 +260,7 @@ def _replica_cases():
         messages.BeginReply(False, ()),
         messages.RecallReply(False),
         messages.LivesReply((0,)),
+        messages.LeaseNotice(1),
         VolumeHarness().send(messages.ChangeFeedRequest(START).pack(1)),
     ]
     table += [(NO_CLIENT, message, None) for message in from_servers]
@@ -267,6 +269,26 @@ def _replica_cases():
     table.append((OPEN, messages.Adopt, lambda reply: (reply.status, reply.answer) == (Status.ACCEPTED, b"")))
     for rule, message, shows in table:
         yield message, rule, partial(_is_served, message, shows)
+
+
+def _earns_lease(method, call, volume):
+    site = VolumeHarness(volume)
+    site.send(messages.LeaseRenewal(0, 1.0).pack())
+    site.query(method, *call)
+    return site.replicas[0].leases.count > 0
+
+
+@pytest.mark.parametrize("method", sorted(REGISTRY.leased))
+def test_a_confined_client_leases_nothing_outside_its_volume(method):
+    _, *call = _methods()[method]
+    assert tuple(_earns_lease(method, call, volume) for volume in VOLUMES) == INSIDE.value
+
+
+def test_looking_up_the_parent_of_a_volume_does_not_lease_it():
+    site = VolumeHarness(TOP)
+    site.send(messages.LeaseRenewal(0, 1.0).pack())
+    site.query("dir.lookup", (TOP,), b"..")
+    assert set(site.replicas[0].leases._holders) == {TOP}
 
 
 def _block_cases(made, directory):

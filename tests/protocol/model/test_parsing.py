@@ -25,6 +25,8 @@ from qunfs.protocol.model.messages import (
     Culled,
     Enqueue,
     Followed,
+    LeaseNotice,
+    LeaseRenewal,
     Listed,
     Query,
     QueryItem,
@@ -53,6 +55,7 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.operation import Code, Credentials, Operation, parse_operation_untrusted
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.read_leases import GRANT, LEASES_MAX
 from tests.simulation.scripted import altered
 from tests.support.records import history_of, timestamp
 
@@ -81,6 +84,8 @@ TO_SERVER: list[ToServer] = [
     AskTurns((B, A), True),
     Enqueue((A, B), (1 << 64) - 1, 2, 150),
     Watch(A, b"name"),
+    LeaseRenewal(3),
+    LeaseRenewal(3, 1.5, True),
     ClockQuestion(),
 ]
 RESULT = QueryResult(Code.OK, (LT,), b"answer", (Shown(HISTORY, VECTOR),))
@@ -98,6 +103,8 @@ REPLIES: list[tuple[Reply, tuple[tuple[int, ...], ...]]] = [
     (VouchReply(RECORD.wire, b"answer"), ()),
     (SyncReply(True, b"d" * 32, ((b"k", b"v"), (b"l", None)), False), ()),
     (RollReply(Status.ANSWERED, (Listed(A, LT, True), Listed(B, ZERO.lt, False)), True), ()),
+    (LeaseNotice(1), ()),
+    (LeaseNotice(2, (A, B), GRANT.pack(A, LT.pack()), 1.5, True), ()),
     (ClockReply(1_700_000_000_000_000), ()),
 ]
 
@@ -182,6 +189,22 @@ def test_a_waiter_names_a_few_objects_in_order_and_no_negative_number(fields: tu
 def test_clocks_show_times(time_us: object) -> None:
     with pytest.raises(MalformedMessage):
         parse_reply_untrusted(join_reply(Type.CLOCK_REPLY, 7, msgpack.packb((time_us,))))
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"recalled": (-1,)},
+        {"recalled": ((A,),)},
+        {"recalled": (A,) * (2 * LEASES_MAX + 1)},
+        {"granted": bytes(GRANT.size - 1)},
+        {"granted": bytes(GRANT.size * 1000)},
+        {"term_from": None},
+    ],
+)
+def test_a_lease_notice_has_whole_leases_and_not_too_many(fields) -> None:
+    with pytest.raises(MalformedMessage):
+        parse_reply_untrusted(LeaseNotice(1, **fields).pack())
 
 
 # ---- fuzz
