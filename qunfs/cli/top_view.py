@@ -45,7 +45,7 @@ _REPLICA_RATES: Final[_Rates] = {
 _MOUNT_RATES: Final[_Rates] = {
     "updates": (["updates"], 1),
     "queries": (["queries"], 1),
-    "local": (["queries answered here", "updates gathered"], 1),
+    "local": (["queries answered here", "read lease hits", "updates gathered"], 1),
     "retries": (["retries"], 1),
     "kB": (["wire_bytes"], 1000),
     "block kB": (["block_wire_bytes"], 1000),

@@ -14,7 +14,7 @@ from qunfs.metrics import address, endpoint
 _STALE_S: Final = 15.0
 """Age at which the process's latest statistics count as stale.  They are refreshed every second unless it hangs."""
 _BUCKETS_S: Final = (0.0001, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 30.0)
-_LOCAL_COUNTERS: Final = {"query": "queries answered here", "update": "updates gathered"}
+_LOCAL_COUNTERS: Final = {"query": ("queries answered here", "read lease hits"), "update": ("updates gathered",)}
 _COUNTERS: Final[endpoint.Table] = {
     "round_trips_total": ("round_trips", "Rounds of requests to replicas."),
     "retries_total": ("retries", "Updates retried."),
@@ -25,6 +25,8 @@ _COUNTERS: Final[endpoint.Table] = {
         "Times this client stopped waiting for another client's write-back queue.",
     ),
     "overtaken_total": ("leases overtaken", "Times another client stopped waiting for this write-back queue."),
+    "read_lease_hits_total": ("read lease hits", "Queries answered from the cache under a read lease."),
+    "read_lease_recalls_total": ("read lease recalls", "Read leases recalled, counted once for each replica."),
     "network_bytes_total": ("wire_bytes", "Bytes to and from replicas."),
     "block_network_bytes_total": ("block_wire_bytes", "Bytes to and from block servers."),
     "blocks_written_total": ("blocks_put", "Blocks stored."),
@@ -57,7 +59,8 @@ class ClientMetrics:
 
     def _durations(self) -> Iterator[Metric]:
         """Yield the latency histogram.  Locally served operations count as instant, since timing them would be slow."""
-        local = {kind: self._record.statistics.get(counter, 0) for kind, counter in _LOCAL_COUNTERS.items()}
+        counts = self._record.statistics
+        local = {kind: sum(counts.get(name, 0) for name in names) for kind, names in _LOCAL_COUNTERS.items()}
         for metric in self._seconds.collect():
             for index, sample in enumerate(metric.samples):
                 if sample.name.endswith(("_bucket", "_count")):

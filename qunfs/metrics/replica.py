@@ -19,6 +19,12 @@ _REPLICA: Final[endpoint.Table] = {
     "queries_total": ("queries", "Queries answered."),
     "outdated_requests_total": ("fails", "Requests rejected because a later one had been accepted."),
     "object_syncs_total": ("syncs", "Versions fetched from other replicas."),
+    "read_leases": ("read_leases", "Read leases that clients hold."),
+    "read_lease_recalls_total": ("lease_recalls", "Read leases recalled, or freed because their reader has left."),
+    "updates_delayed_by_leases_total": (
+        "updates_delayed_by_leases",
+        "Times an update or repair waited for read leases.",
+    ),
     "fsyncs_total": ("fsyncs", "Flushes to disk."),
     "network_bytes_total": ("wire_bytes", "Bytes sent and received."),
     "strangers_refused_total": ("strangers_refused", "Connections refused for lack of a key of the cluster."),
