@@ -9,7 +9,7 @@ from contextlib import suppress
 from random import Random
 from typing import Final
 
-from qunfs.objects.ids import COUNTER_TYPE
+from qunfs.objects.ids import COUNTER_TYPE, ROOT, type_of
 from qunfs.protocol.model.authenticator import column
 from qunfs.protocol.model.classify import Request, RequestRefused, setup
 from qunfs.protocol.model.errors import MalformedMessage
@@ -24,10 +24,13 @@ from qunfs.protocol.model.history import (
 from qunfs.protocol.model.messages import (
     Adopt,
     Enqueue,
+    LeaseNotice,
+    LeaseRenewal,
     Query,
     QueryItem,
     QueryReply,
     Status,
+    Type,
     UpdateReply,
     pack_update,
     pack_update_body,
@@ -36,6 +39,7 @@ from qunfs.protocol.model.operation import SESSION_BYTES, Credentials, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
+from qunfs.protocol.model.read_leases import TERM_S
 
 BURST: Final = 5
 """Number of messages that a flood sends to each server per round."""
@@ -58,6 +62,10 @@ class Attack:
     """True if a round waits for the replies to the previous one.  Otherwise only the rate limit paces the rounds."""
     rounds_per_s = 1000.0
     """Default rate limit.  This value is so high that replies set the pace."""
+    connections = 1
+    """Number of connections, which is rounded up to the same for each server.  Each round uses the next ones."""
+    files: Sequence[int] = (ROOT,)
+    """The files or directories to attack where a counter will not do."""
 
     def __init__(self, client: int, quorums: QuorumSystem, target: int, chance: Random) -> None:
         self.client, self.quorums, self.target, self.chance = client, quorums, target, chance
@@ -258,6 +266,36 @@ class SteppingAside(ForgedTickets):
         return [(number % self.quorums.n, Enqueue((self.target,), 0, 1, ms).pack(number)) for ms in (0, _HOLD_MS)]
 
 
+class HoardedLeases(Attack):
+    """Take read leases on 256 connections and ignore their recalls, at a few servers after the other."""
+
+    awaits_replies = False
+    rounds_per_s = 20.0
+    connections = 256
+    _first_server = _stay_until_ns = 0
+
+    def round(self) -> list[Out]:
+        """Ask just enough servers to stop a writer for a term and leases.  Move on when their last term is over."""
+        n = self.quorums.n
+        enough = n - self.quorums.q + 1
+        if self.wall_ns >= self._stay_until_ns:
+            self._first_server += enough
+            self._stay()
+        reads = [Operation((obj,), (type_of(obj),), "attr.getattr", 1, pack(None), NOBODY) for obj in self.files]
+        query = Query(tuple(QueryItem(read.objects, (b"",), read.wire) for read in reads))
+        payloads = LeaseRenewal(0, 1.0).pack(), query.pack(self.next_number())
+        return [((self._first_server + place) % n, payload) for place in range(enough) for payload in payloads]
+
+    def receive(self, server: int, payload: bytes) -> None:  # noqa: ARG002 - any server's term counts
+        """Note a new term, and acknowledge nothing."""
+        notice = parse_reply_untrusted(payload)[1] if payload[0] == Type.LEASE_REPLY else None
+        if isinstance(notice, LeaseNotice) and notice.term_from > 0:
+            self._stay()
+
+    def _stay(self) -> None:
+        self._stay_until_ns = self.wall_ns + int(TERM_S * 1e9)
+
+
 class Flood(Attack):
     """Base class of attacks that send to all servers without waiting, and ignore the replies."""
 
@@ -314,10 +352,11 @@ KINDS: Final[Mapping[str, type[Attack]]] = {
     "half-updates": HalfUpdates,
     "forged-tickets": ForgedTickets,
     "stepping-aside": SteppingAside,
+    "hoarded-leases": HoardedLeases,
     "tiny-frames": TinyFrames,
     "unknown-ids": UnknownIds,
     "parked-requests": ParkedRequests,
     "neighbours": HonestNeighbourLoad,
 }
-OF_READERS: Final[Sequence[str]] = ("barriers", "copies", "forged-tickets", "stepping-aside")
+OF_READERS: Final[Sequence[str]] = ("barriers", "copies", "forged-tickets", "stepping-aside", "hoarded-leases")
 """Names of the attacks that a read-only client can also carry out."""

@@ -46,16 +46,19 @@ class MalevolentClient:
     def __init__(self, loaded: Cluster, name: str, attack: Attack) -> None:
         self._cluster, self._attack = loaded, attack
         self.reactor = Reactor(self, loaded.client_tls(name), loaded.peers)
-        self._connections: dict[int, Connection] = {}
+        self._connections: list[list[Connection]] = [[] for _ in range(loaded.n)]
         self._redial: dict[int, float] = dict.fromkeys(range(loaded.n), 0.0)
-        """Map from each disconnected server to the time of the next connection attempt."""
+        """Map from each server that lacks a connection to the time of the next connection attempt."""
         self.rounds = self.sent = 0
 
     # ---- reactor callbacks
 
     def on_connected(self, connection: Connection) -> None:
-        """Record a new connection to a server."""
-        self._connections[connection.peer.index] = connection
+        """Record a new connection to a server, and schedule another if the attack wants more."""
+        same = self._connections[connection.peer.index]
+        same.append(connection)
+        if len(same) * self._cluster.n < self._attack.connections:
+            self._redial[connection.peer.index] = 0.0
 
     def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
         """Pass the servers' replies to the attack."""
@@ -64,7 +67,7 @@ class MalevolentClient:
 
     def on_closed(self, connection: Connection, reason: str) -> None:  # noqa: ARG002 - the shape of a handler
         """Forget a closed connection, and schedule a reconnect."""
-        self._connections.pop(connection.peer.index, None)
+        self._connections[connection.peer.index].remove(connection)
         self._redial[connection.peer.index] = time.monotonic() + REDIAL_S
 
     def on_dial_failed(self, peer: Peer, reason: str) -> None:  # noqa: ARG002 - the shape of a handler
@@ -96,13 +99,13 @@ class MalevolentClient:
     def _strike(self) -> None:
         self._attack.wall_ns = time.time_ns()
         out = self._attack.round()
-        send_each(self._connections, out)
+        send_each({server: its[self.rounds % len(its)] for server, its in enumerate(self._connections) if its}, out)
         self.rounds += 1
         self.sent += len(out)
 
     def _connect(self, stopping: StopSignals) -> None:
         end = time.monotonic() + START_S
-        while len(self._connections) < self._cluster.quorums.q and stopping.signal is None:
+        while sum(map(bool, self._connections)) < self._cluster.quorums.q and stopping.signal is None:
             now = time.monotonic()
             if now > end:
                 raise LocalError(f"{self._cluster.directory}: no quorum of replicas runs here; start them first")
@@ -134,6 +137,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--rate", type=float, metavar="N", help="maximum rounds per second (default: depends on --kind)"
     )
+    parser.add_argument("--files", type=int, nargs="+", metavar="ID", help="the objects to lease (default: the root)")
     parser.add_argument("--seconds", type=float, default=10.0, metavar="S", help="duration of the attack (default: 10)")
     given = parser.parse_args(arguments)
     rate = KINDS[given.kind].rounds_per_s if given.rate is None else given.rate
@@ -145,6 +149,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             raise LocalError(f"{cluster.directory}: not made to be attacked; run: qunfs bench attack")
         chance = Random(os.urandom(16))  # noqa: S311 - nothing is secret
         attack = KINDS[given.kind](cluster.client(given.client).index, cluster.quorums, given.target, chance)
+        attack.files = given.files or attack.files
         made = MalevolentClient(cluster, given.client, attack)
         stopping = StopSignals()
         stopping.listen()

@@ -7,8 +7,10 @@ import pytest
 from qunfs.adversary import attacks
 from qunfs.adversary.attacks import BURST, ITEMS, KINDS, OF_READERS, Attack
 from qunfs.protocol.model.history import Kind
+from qunfs.protocol.model.read_leases import TERM_S
 from qunfs.protocol.replica.state_machine import Origin
 from tests.adversary.in_memory import READER, TARGET, WRITER, InMemory
+from tests.protocol.adversaries.confined import CLIENT, VolumeHarness, empty
 
 
 def begun(kind: str, client: int = WRITER) -> tuple[InMemory, Attack]:
@@ -74,6 +76,19 @@ def test_the_front_of_the_queue_is_taken_and_not_used(kind: str, client: int) ->
     world.strike(KINDS[kind](client, world.quorums, TARGET, Random(3)), world.quorums.n)  # A reader's time is soon up.
     assert {replica._queue.fronts[TARGET].client for replica in world.replicas.values()} == {client}
     assert world.count("method") == 0
+
+
+def test_leases_are_hoarded_at_two_servers_until_they_give_no_more_terms() -> None:
+    world = VolumeHarness(rows=empty(), b=1)
+    attack = KINDS["hoarded-leases"](CLIENT, world.quorums, TARGET, Random(3))
+    for link in range(5):
+        attack.wall_ns += int(TERM_S / 2 * 1e9)
+        for server, payload in attack.round():
+            for reply in world.deliver(server, Origin(False, CLIENT, link), payload):
+                attack.receive(server, reply)
+    assert [replica.leases.count for replica in world.replicas.values()] == [0, 0, 5, 5, 0, 0]
+    attack.wall_ns += int(TERM_S * 1e9)
+    assert {server for server, _ in attack.round()} == {4, 5}
 
 
 def test_neighbours_increment_counters_of_their_own() -> None:

@@ -190,7 +190,7 @@ def test_an_attack_is_measured_beside_the_same_without_it(place: Path) -> None:
         "attack", "--faults", "1", "--attackers", "1", "--clients", "1", "--kinds", "barriers,newer-barriers",
         "--seconds", "0.3", "--in", place,
     )  # fmt: skip
-    works = ["contested", "own", "files"]
+    works = ["contested", "own", "files", "quiet"]
     told = [(one["variant"], one["attackers"], one["work"]) for one in made["results"]]
     assert told == [(*kind, work) for kind in (("none", 0), ("barriers", 1), ("newer-barriers", 1)) for work in works]
     without = made["results"][: len(works)]

@@ -1,26 +1,34 @@
 """The process of a correct client in the attack benchmark.
 
-Before each run, the parent selects one of three workloads.  Operations that are still pending at the end of a run are
+Before each run, the parent selects one of four workloads.  Operations that are still pending at the end of a run are
 cancelled and reported with their waiting time so far.  Under attack, no operation may complete at all.
 """
 
+import secrets
 import sys
+import time
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
+from itertools import cycle
 from typing import Any, Final
 
 from qunfs.base import garbage_collection
 from qunfs.bench.harness import closed_loop
 from qunfs.bench.harness.closed_loop import ClientRunReport, LatencyRecorder, Operation, messages, run_schedule, say
-from qunfs.bench.harness.metered_service import MeteredService, open_bench
+from qunfs.bench.harness.metered_service import MeteredService, open_bench, require_ok
 from qunfs.bench.harness.metered_service import Task as ServiceTask
 from qunfs.bench.workloads.counters.counter_client import loop_of
 from qunfs.bench.workloads.metadata.direct_postmark import PostmarkReplayer
 from qunfs.bench.workloads.postmark import postmark_trace
+from qunfs.nfs.types import sattr3
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.replica.read_leases import QUIET_S
 
 FILES: Final = 50
 """Initial number of files in the PostMark workload."""
+_QUIET_DIRECTORIES: Final = 24
 
 
 class CorrectClientWorkload(StrEnum):
@@ -32,6 +40,8 @@ class CorrectClientWorkload(StrEnum):
     """Each correct client increments a private counter."""
     FILES = "files"
     """One client runs PostMark's transactions directly against MetadataService."""
+    QUIET = "quiet"
+    """One client increments its counter, and in between changes directories so seldom that they can be leased."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +53,7 @@ class Task:
     contested: int
     own: int
     has_files: bool
+    quiet: Sequence[int] = (ROOT,)
 
 
 class FirstOperationRecorder(LatencyRecorder):
@@ -77,6 +88,7 @@ async def run(fields: dict[str, Any]) -> None:
             await use()
         if task.has_files:
             works[CorrectClientWorkload.FILES] = await _transactions(bench)
+            works[CorrectClientWorkload.QUIET] = _with_changes(bench, task.quiet, works[CorrectClientWorkload.OWN])
         garbage_collection.collect_rarely()
         say({"ready": True})
         operations: list[Operation] = []
@@ -99,6 +111,31 @@ async def _transactions(bench: MeteredService) -> Operation:
 
     await transaction()  # The first batch of actions creates all initial files.
     return transaction
+
+
+async def make_quiet_directories(cluster: str, client: str) -> list[int]:
+    """Create the directories of the workload QUIET, and return their ids."""
+    async with open_bench(ServiceTask(cluster, client, "mkdir")) as bench:
+        names = [f"quiet-{secrets.token_hex(6)}".encode() for _ in range(_QUIET_DIRECTORIES)]
+        made = [await bench.service.mkdir(bench.credentials, ROOT, name, sattr3(mode=0o755)) for name in names]
+    for one in made:
+        require_ok(one.status, "MKDIR")
+    return [one.obj for one in made]
+
+
+def _with_changes(bench: MeteredService, directories: Sequence[int], increment: Operation) -> Operation:
+    """Return a function that increments a counter, and first changes the next directory if that is due."""
+    turns, due = cycle(directories), 0.0
+
+    async def operation() -> None:
+        nonlocal due
+        if time.monotonic() >= due:
+            changed = await bench.service.setattr(bench.credentials, next(turns), sattr3(mode=0o755))
+            require_ok(changed.status, "SETATTR")
+            due = time.monotonic() + 1.2 * QUIET_S / len(directories)
+        await increment()
+
+    return operation
 
 
 main = partial(closed_loop.main, run)

@@ -13,6 +13,8 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final
 
+import trio
+
 from qunfs.adversary import adaptive_liars, attacks, malevolent
 from qunfs.adversary.malevolent_client import may_be_attacked
 from qunfs.bench.harness.clients import ClientProcessGroup, client_processes
@@ -21,7 +23,7 @@ from qunfs.bench.harness.replicas import configuration, observed
 from qunfs.bench.harness.result_format import Figures, record, significant
 from qunfs.bench.harness.runs import Servers, Tell, Timing, loops, progress_of
 from qunfs.bench.system import System, temporary_replicas
-from qunfs.bench.workloads.attack.attacked_client import CorrectClientWorkload, Task
+from qunfs.bench.workloads.attack.attacked_client import CorrectClientWorkload, Task, make_quiet_directories
 from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.file import text_of
@@ -125,6 +127,7 @@ class AttackBenchmark:
         self._system, self._servers, self._timing, self._on_progress = system, servers, timing, tell
         self._correct = correct
         self._runs = 0
+        self._quiet = trio.run(make_quiet_directories, str(system.cluster.directory), system.cluster.clients[0].name)
         self._lying = False
         """True while the lowest-numbered replicas run Byzantine code instead of the normal server."""
         self._baselines: dict[CorrectClientWorkload, Figures] = {}
@@ -152,7 +155,7 @@ class AttackBenchmark:
         return {**figures, "latency_us": summary(waits)}
 
     def _record(self, name: str, attackers: int, work: CorrectClientWorkload, runs: list[Figures]) -> Figures:
-        count = 1 if work is CorrectClientWorkload.FILES else self._correct
+        count = 1 if work in (CorrectClientWorkload.FILES, CorrectClientWorkload.QUIET) else self._correct
         operation = "transaction" if work is CorrectClientWorkload.FILES else "increment"
         made = configuration(
             self._system, "attack", operation=operation, variant=name, clients=count, processes=count
@@ -183,7 +186,9 @@ class AttackBenchmark:
                 yield clients, ()
                 return
             names = self._attacker_names(attack, attackers)
-            with malevolent_clients(self._system, attack, names, self._target_counter, self._seconds_max) as pids:
+            with malevolent_clients(
+                self._system, attack, names, self._target_counter, self._seconds_max, self._quiet
+            ) as pids:
                 yield clients, pids
 
     def _attacker_names(self, attack: Attack, attackers: int) -> list[str]:
@@ -209,7 +214,7 @@ class AttackBenchmark:
     def _correct_clients(self) -> contextlib.AbstractContextManager[ClientProcessGroup]:
         made, first = self._system.cluster, self._target_counter
         tasks = [
-            Task(str(made.directory), made.clients[i].name, first, first + (1 + i) * made.n, has_files=i == 0)
+            Task(str(made.directory), made.clients[i].name, first, first + (1 + i) * made.n, i == 0, self._quiet)
             for i in range(self._correct)
         ]
         return client_processes(MODULE, [asdict(task) for task in tasks], self._system.scratch)
@@ -261,7 +266,7 @@ def joined(rounds: Sequence[Sequence[Figures]]) -> list[Figures]:
 
 @contextlib.contextmanager
 def malevolent_clients(
-    system: System, attack: Attack, names: Sequence[str], target: int, seconds_max: float
+    system: System, attack: Attack, names: Sequence[str], target: int, seconds_max: float, files: Sequence[int] = ()
 ) -> Iterator[list[int]]:
     """Run one attacker process per name against the counter ``target`` during the block, and yield their pids.
 
@@ -274,6 +279,7 @@ def malevolent_clients(
             command = [sys.executable, "-m", "qunfs.adversary.malevolent_client", str(system.cluster.directory)]
             command += ["--client", name, "--kind", attack.kind, "--target", str(target)]
             command += ["--seconds", str(seconds_max)]
+            command += ["--files", *map(str, files)] if files else []
             command += ["--rate", str(READERS_ROUNDS_PER_S)] if attack.by_readers else []
             with log.open("ab") as errors:
                 started.append(
