@@ -3,6 +3,7 @@
 import os
 import shutil
 import threading
+import time
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from random import Random
@@ -15,6 +16,7 @@ from qunfs import cluster
 from qunfs.admin.membership_changes import reload_replicas
 from qunfs.admin.resize import ResizeRun, as_key
 from qunfs.admin.session import OBJECTS_KEPT
+from qunfs.adversary.attacks import Attack
 from qunfs.block_server.request_handler import RequestHandler, may_ask
 from qunfs.block_server.service import BlockService
 from qunfs.block_server.store import BlockStore
@@ -31,6 +33,7 @@ from qunfs.host import processes
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY, resize_methods
+from qunfs.objects.ids import FIRST_COUNTER
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model.change_feed_pages import START
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, OperationRefused
@@ -39,6 +42,7 @@ from qunfs.protocol.model.operation import SESSION_BYTES, Call
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import RESIZING
 from qunfs.protocol.model.quorum import threshold
+from qunfs.protocol.model.read_leases import HONOURED_S, TERM_S
 from qunfs.protocol.replica.change_feed_replies import news_of
 from qunfs.protocol.replica.state_machine import Origin, Replica
 from qunfs.scan.walk import SUPERUSER
@@ -182,6 +186,24 @@ def test_a_cancel_stops_the_change_log_of_a_replica(sets):
             resizing.end(old.directory, switch=False)
             service._reload()
             assert not store.change_log().is_on
+    finally:
+        store.close(clean=False)
+
+
+def test_an_opened_replica_accepts_no_update_until_the_old_servers_terms_are_over(sets):
+    _, new = sets
+    client = peer(new, "client-1").index
+    ((_, update),) = Attack(client, new.quorums, FIRST_COUNTER, Random(1)).first_update([0])
+    store = open_store(new.data_directory(0), {})
+    try:
+        with closing(Service(new, 0, store, "async", Replica)) as service:
+            replica, before = service._replica, time.monotonic()
+            service.on_connected(Mock(peer=peer(new, "open"), file_version=0))
+            replica.step(Origin(False, client, 9), update, before, 0)
+            replica.tick(before + TERM_S, 0)
+            assert replica.counters["method"] == 0
+            replica.tick(time.monotonic() + HONOURED_S, 0)
+            assert replica.counters["method"] == 1
     finally:
         store.close(clean=False)
 

@@ -2,6 +2,7 @@
 
 import fcntl
 import itertools
+import json
 import os
 import re
 import socket
@@ -142,6 +143,22 @@ def kept_out_of(path):
                 raise AssertionError("the lock is lost")
 
     return round_of
+
+
+def change_while_read(name, writer, readers):
+    """Change a file that other mounts have just read, and check that they see it at once."""
+    old = (writer / name).read_bytes()
+    for reader in readers * 3:
+        assert (reader / name).read_bytes() == old
+    (writer / name).write_bytes(old + b"+")
+    for reader in readers:
+        assert (reader / name).read_bytes() == old + b"+"
+
+
+def lease_counts(directory):
+    """Return the hits and the recalls of read leases in all mounts, whatever their releases are."""
+    counters = [json.loads(path.read_text())["statistics"] for path in directory.glob("run/mount-*.json")]
+    return [sum(one.get(name, 0) for one in counters) for name in ("read lease hits", "read lease recalls")]
 
 
 class NfsServer:

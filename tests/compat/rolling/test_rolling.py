@@ -4,12 +4,14 @@ import fcntl
 import json
 import os
 import re
+import time
 from contextlib import ExitStack
 from functools import partial
 
 import pytest
 
-from qunfs.protocol.model.protocol_numbers import FIRST, HEARTBEATS, OLDEST, RESIZING
+from qunfs.protocol.model.protocol_numbers import FIRST, HEARTBEATS, OLDEST, READ_LEASES, RESIZING
+from qunfs.protocol.replica.read_leases import QUIET_S
 from tests.compat.rolling import load
 from tests.compat.rolling.releases import THIS
 from tests.support.programs import eventually, needs_fuse, qunfs
@@ -58,8 +60,22 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
     def mount(release, name):
         release.said("mount", c, top / name, "--client", name, "-o", MOUNTS[name][1])
 
+    def change_quiet_file():
+        load.change_while_read("quiet/file", top / "old", [top / "new", top / "new-back"])
+
+    def meet_leases():
+        before = load.lease_counts(c)
+
+        def have_grown():
+            time.sleep(QUIET_S)
+            change_quiet_file()
+            return all(now > then for now, then in zip(load.lease_counts(c), before, strict=True))
+
+        eventually(have_grown)
+
     def after(step):
         load.all_go_on(workers.values())
+        change_quiet_file()
         print(f"{step}:", *(f"{name} {worker.longest_s:.1f} s" for name, worker in workers.items()), sep="  ")
         for worker in workers.values():
             worker.longest_s = 0.0
@@ -101,6 +117,8 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
         (top / "old/shared/counter").write_bytes(b"0")
         for name in MOUNTS:
             contend(name, f"shared-{name}")
+        (top / "old/quiet").mkdir()
+        (top / "old/quiet/file").touch()
         (top / "old/precious").write_bytes(load.bytes_of(5))
         old.said("snapshot", "take", c, "--label", "before")
         after("all old")
@@ -139,8 +157,10 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
 
         if resizes and old.protocol < RESIZING:
             assert "first finish the upgrade" in new.said("resize", c, "-b", 0, code=1)
+        assert any(load.lease_counts(c)) == (old.protocol >= READ_LEASES)
         new.said("upgrade", c, "--finish")
         after("finished")
+        meet_leases()
         told = json.loads(new.said("upgrade", c, "--json"))
         assert (told["protocol"], told["unfinished"]) == (new.protocol, False)
         assert told["next_step"].startswith("none")
@@ -151,6 +171,7 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
         if resizes:
             new.said("resize", c, "-b", 0, "-t", 1)
             after("resized")
+            meet_leases()
         held.write(b"still mine")
         os.fsync(held.fileno())
         for name in list(workers):

@@ -7,6 +7,7 @@ from qunfs.block_server.service import BlockService
 from qunfs.cluster.resize_gate import ResizeGate
 from qunfs.driver.resize_probe import ResizeProbe
 from qunfs.net.tls import Peer
+from qunfs.server.service import Service
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -95,3 +96,18 @@ def one_new_server_is_believed() -> None:
 def any_admin_client_carries() -> None:
     """An admin client lists a snapshot as older than it is."""
     request_handler._MOVING = ()
+
+
+@mutant(
+    "8: an opened server waits out the terms",
+    "docs/internals/read-leases.md, rules",
+    f"{TEST}an_opened_replica_accepts_no_update_until_the_old_servers_terms_are_over",
+)
+def opened_servers_accept_at_once() -> None:
+    """A mount repeats answers under the old servers' leases after the new ones have changed the object."""
+
+    def admit(real, self, connection):
+        self._gate.let_in(connection.peer)
+        real(self, connection)
+
+    wrap(Service._admit_during_resize, admit)

@@ -17,6 +17,7 @@ from random import Random
 from qunfs.adversary.lying_blocks import lying
 from qunfs.cluster.config_updates import set_quota
 from qunfs.host import mounts, processes
+from qunfs.protocol.replica.read_leases import QUIET_S
 from tests.support.programs import PATIENCE_S, stopped
 from tests.support.replicated_cluster import ReplicatedCluster, kill, running, start, status
 from tests.support.unusual_callers import CALLERS, build
@@ -38,6 +39,7 @@ FAULTS = {
 LOSING = ("restart", "abandon", "stall", "quota")
 """These may cost a mount that writes back what it has queued."""
 FLUSHES = "flushes for readers"
+LEASE_COUNTERS = HITS, RECALLS = "read lease hits", "read lease recalls"
 STRETCH = len(CHOICES) // 2
 """Calls of each program before a fault and during it.  Twice as many follow, and so one of each kind."""
 
@@ -108,6 +110,7 @@ class Round:
 
     def play(self) -> None:
         self._finish([self._start("furnish", self._dice.randrange(self._plan.writers))])
+        time.sleep(QUIET_S)  # The first calls then meet read leases.
         tasks = ["work" if mount < self._plan.writers else "read" for mount in range(MOUNTS)]
         self._working = [self._start(task, mount) for mount, task in enumerate(tasks) for _ in range(WORKERS)]
         self._advance(self._working, STRETCH)
@@ -272,7 +275,7 @@ def run(
             for each in rounds:
                 say(str(each))
                 each.play()
-            flushes = sum(one.statistics.get(FLUSHES, 0) for one in mounts.records(machines.cluster))
+            records = mounts.records(machines.cluster)
             suspects = status(machines.cluster)["suspects"] if plan.liar else []
             machines.mount(MOUNTS, plan.options)  # which has nothing in its caches
             for each, audit in [(each, each.audit(MOUNTS)) for each in rounds]:  # at once: some wait for dead mounts
@@ -282,7 +285,8 @@ def run(
             shutil.copytree(processes.log_directory(machines.cluster), directory / "logs")
     endings = Counter(f"{call.kind} {call.error or 'OK'}" for each in rounds for call in each.calls())
     endings.update(f"OK by {call.caller}" for each in rounds for call in each.calls() if call.caller and not call.error)
-    endings[FLUSHES] = int(flushes)
+    for name in (FLUSHES, *LEASE_COUNTERS):
+        endings[name] = int(sum(one.statistics.get(name, 0) for one in records))
     endings.update(f"evidence: {one['evidence']}" for one in suspects)
     for each in rounds:
         endings.update(each.counters)

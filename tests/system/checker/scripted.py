@@ -17,14 +17,15 @@ from qunfs.cluster.config_updates import set_quota
 from qunfs.daemons.client_process import RECORD_SECONDS
 from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.replica.read_leases import QUIET_S
 from qunfs.vfs.journal import NAME, JournalFile
-from tests.support.programs import PATIENCE_S
+from tests.support.programs import PATIENCE_S, stopped
 from tests.system.checker import scripted_worker, slow_link
 from tests.system.checker.history import Call
 from tests.system.checker.model import VISIBLE_S, judge, judge_progress, require
-from tests.system.checker.running import FAULTS, FLUSHES, MOUNTS, SOURCES, STRETCH, Program, Round
+from tests.system.checker.running import FAULTS, FLUSHES, HITS, MOUNTS, RECALLS, SOURCES, STRETCH, Program, Round
 from tests.system.checker.scripted_worker import FOLDER, LOCK_FILE, TABLE
-from tests.system.checker.worker import AUDIT, PAGE_BYTES, SIZES
+from tests.system.checker.worker import AUDIT, PAGE_BYTES, READS, SIZES
 
 HOLDER = 0
 """This mount writes back in slow rounds, whatever the seed is."""
@@ -113,6 +114,11 @@ class SlowRound(ScriptedRound):
         with contextlib.suppress(LocalError):  # It reports the writes that earlier rounds have made it lose.
             mounts.unmount(self._top(HOLDER), seconds_max=PATIENCE_S)
         self._mount_holder(",".join(filter(None, [self._plan.options, "writeback"])))
+        self._script()
+        mounts.unmount(self._top(HOLDER), seconds_max=PATIENCE_S)
+        self._machines.mount(HOLDER, self._plan.options_of(HOLDER))
+
+    def _script(self) -> None:
         self._wait_until_queuing()
         self._finish([self._start("furnish", HOLDER)])
         self._audit_steps += AUDIT
@@ -137,8 +143,6 @@ class SlowRound(ScriptedRound):
         self._audit_steps += [("load", f"large.{number}") for number in range(LARGE_FILES)]
         self.judge([self.audit(mount) for mount in range(MOUNTS)])
         self._read_counters()
-        mounts.unmount(self._top(HOLDER), seconds_max=PATIENCE_S)
-        self._machines.mount(HOLDER, self._plan.options_of(HOLDER))
 
     def _slowness(self) -> contextlib.AbstractContextManager[None]:
         return contextlib.nullcontext()
@@ -191,9 +195,12 @@ class SlowRound(ScriptedRound):
 
     def _read_counters(self) -> None:
         time.sleep(RECORD_SECONDS)
-        (pid,) = mounts.daemons_of(self._top(HOLDER))
+        self.counters.update({f"{self.fault}: {name}": self._count(HOLDER, name) for name in HOLDER_COUNTERS})
+
+    def _count(self, mount: int, name: str) -> int:
+        (pid,) = mounts.daemons_of(self._top(mount))
         (record,) = [one for one in mounts.records(self._machines.cluster) if one.pid == pid]
-        self.counters.update({f"{self.fault}: {name}": int(record.statistics.get(name, 0)) for name in HOLDER_COUNTERS})
+        return int(record.statistics.get(name, 0))
 
 
 class SlowLinkRound(SlowRound):
@@ -215,6 +222,41 @@ class SlowLinkRound(SlowRound):
         goal = self._link.up.bytes + LARGE_BYTES
         super()._copy_large_files(copiers)
         self._until(lambda: self._link.up.bytes >= goal, "large files to fill the link")
+
+
+class LeasedRound(SlowLinkRound):
+    """A mount changes what two others read under leases.  One is behind the slow link, and the other is stopped."""
+
+    def _script(self) -> None:
+        self._finish([self._start("furnish", 2)])
+        self._audit_steps += AUDIT
+        far, near, writer = programs = [self._start_scripted(mount) for mount in range(MOUNTS)]
+        self._do(writer, ("sync", FOLDER))
+        time.sleep(QUIET_S)
+        self._read_until_counted(HITS, far, near)
+        recalls = {one.mount: self._count(one.mount, RECALLS) for one in (far, near)}
+        changes = [("append", "log"), ("save", "conf", 30), ("swap", "shape")]
+        self._send(far, *READS * 3)
+        self._do(near, *READS)
+        with stopped(*mounts.daemons_of(self._top(near.mount))):
+            self._do(writer, *self._dice.sample(changes, len(changes)))
+            self._send(near, *READS)  # The mount wakes up to both a read and the recalls.
+            self._do(far, *READS)
+        self._read_until_counted(RECALLS, far, near, since=recalls)
+        self._finish(programs)
+        self.judge([self.audit(mount) for mount in range(MOUNTS)])
+
+    def _read_until_counted(self, name: str, *readers: Program, since: dict[int, int] | None = None) -> None:
+        """Read until a counter of each reader's mount has grown."""
+        before = since or {one.mount: self._count(one.mount, name) for one in readers}
+
+        def has_grown() -> bool:
+            for reader in readers:
+                self._do(reader, *READS * 2)
+            return all(self._count(mount, name) > before[mount] for mount in before)
+
+        self._until(has_grown, name)
+        self.counters[f"{self.fault}: {name}"] += sum(self._count(mount, name) - before[mount] for mount in before)
 
 
 class SlowBlocksRound(SlowRound):
@@ -366,6 +408,7 @@ class OpenReaderRound(ScriptedRound):
 
 SCRIPTED = {
     "slow-link": SlowLinkRound,
+    "leased": LeasedRound,
     "slow-blocks": SlowBlocksRound,
     "busy": BusyRound,
     "refused-buffered": RefusedRound,
