@@ -6,8 +6,8 @@ from qunfs.protocol.client.contention import ask_for_turns, broadcast, lost
 from qunfs.protocol.client.context import ClientContext, Running
 from qunfs.protocol.client.history_read import Reading
 from qunfs.protocol.client.update_round import UpdateRound, credible
-from qunfs.protocol.model.messages import Enqueue, QueryItem, QueryReply
-from qunfs.protocol.model.protocol_numbers import QUEUES
+from qunfs.protocol.model.messages import IN_TURNS, Enqueue, QueryItem, QueryReply
+from qunfs.protocol.model.protocol_numbers import QUEUED_TURNS, QUEUES
 from qunfs.protocol.model.quorum import servers_of
 
 _HOLD_TRIPS: Final = 20
@@ -53,9 +53,12 @@ class Place:
         self._steps_counted = 0
         """Number of failed steps that count towards turns already."""
         self._races_left = 0
-        """Races to lose before trying the queue again, after the replicas have given no place, as during turns."""
+        """Races to lose before trying the queue again, after the replicas have given no place."""
         self._is_joint = False
         """True after a wait for several objects.  Turns may cover only some, and must then be asked for on all."""
+        self._tickets: dict[int, int] = {}
+        self._is_overdue = self._met_turns = False
+        """Whether the last wait has timed out, and whether turns explain this operation's delays and repairs."""
         self.called_by = 0
         """Bitmap of the servers that have called this operation to the front."""
         self.has_repaired = False
@@ -65,10 +68,16 @@ class Place:
         context, told = self._context, failed.ticket()
         if not told and context.limits.protocol < QUEUES:
             return False
+        is_overdue, self._is_overdue = self._is_overdue, False
         if failed.turn():
-            self._suspend(failed.candidate.objects)
             if not self._is_joint:
                 self._waits = 0
+            if context.limits.protocol >= QUEUED_TURNS:
+                return True
+            self._suspend(failed.candidate.objects)
+            return False
+        if is_overdue:
+            ask_for_turns(context, failed.candidate.objects)
             return False
         self._races_left -= int(failed.contended)
         if told or (has_raced and failed.contended and self._races_left < 0):
@@ -99,23 +108,37 @@ class Place:
         self._is_joint |= len(objects) > 1
         context.counters["waits in queue"] += 1
         hold_ms = int(1000 * max(_HOLD_MIN_S, _HOLD_TRIPS * context.rpc.round_trip_s()))
-        phase = _Call(context, Enqueue(objects, self._ticket, self._lot, hold_ms))
+        phase = _Call(context, Enqueue(objects, self._ticket, self._lot, hold_ms, self._tickets_for(objects)))
         if self._waits <= _WAITS_MAX:
             yield phase
             phase.note_new()
         is_answered = phase.is_nearly_complete()
         passed = phase.passed() if is_answered else -1
+        if not is_answered and self._waits <= _WAITS_MAX and context.limits.protocol >= QUEUED_TURNS:
+            self._is_overdue, self.called_by = True, 0  # Keep the place.  The next refusal shows if there are turns.
+            return False
+        if context.limits.protocol >= QUEUED_TURNS and phase.lacks_places():
+            ask_for_turns(context, objects)
         if passed < 0:
             self._suspend(objects)
             if not is_answered:
                 self._waits = 0
                 ask_for_turns(context, objects)
             return False
+        if phase.met_turns():  # Nothing may count towards further turns, or a crowd would renew them for ever.
+            self._met_turns, self._joined = True, phase.nearly_complete_at
+            for obj in objects:
+                context.losses.pop(obj, None)
         has_changed = self._next_time(self._home) > before
         self.called_by, self._passed = phase.replied, self._passed + max(passed, int(has_changed))
         self._sure_until = context.now() + _SURE_SHARE * hold_ms / 1000
         self._note_crowd(has_changed)
         return True
+
+    def _tickets_for(self, objects: tuple[int, ...]) -> tuple[int, ...]:
+        if len(objects) == 1 or self._context.limits.protocol < QUEUED_TURNS:
+            return ()
+        return tuple([self._tickets.setdefault(obj, self._next_time(obj)) for obj in objects])
 
     def _next_time(self, obj: int) -> int:
         """Return the logical time of the next update of an object, by the cached histories."""
@@ -134,12 +157,15 @@ class Place:
 
     def finish(self, done: UpdateRound | None = None) -> None:
         """Leave the queue after a success, and ask for turns if rivals keep wasting this client's time."""
+        if self._is_overdue:
+            ask_for_turns(self._context, self._objects)
         if self.called_by:
-            if self.has_repaired:
+            if self.has_repaired and not self._met_turns:
                 lost(self._context, self._objects, max(1, _REPAIR_STEPS - self._steps_counted))
             self._count_delay()
         self.leave(done)
-        self._joined, self.has_repaired = 0.0, False
+        self._joined = 0.0
+        self.has_repaired = self._met_turns = self._is_overdue = False
         self._ticket = self._passed = self._waits = self._steps_counted = 0
 
     def _count_delay(self) -> None:
@@ -157,19 +183,19 @@ class Place:
         if self._objects:
             gone, ticket = (0, 0) if done is None else (done.agreed, done.candidate.lt.time + 1)
             broadcast(self._context, Enqueue(self._objects, ticket, self._lot, 0), gone)
-        self._objects, self.called_by, self._lot = (), 0, 0
+        self._objects, self.called_by, self._lot, self._tickets = (), 0, 0, {}
 
 
 class _Call(Reading):
     """A read of histories that each server answers when the client is at the front of its queue."""
 
-    __slots__ = ("_context", "_request")
+    __slots__ = ("_context", "_request", "nearly_complete_at")
 
     def __init__(self, context: ClientContext, request: Enqueue) -> None:
         super().__init__("QUEUE", range(context.quorums.n), context.cache, (request.objects,), True, everyone=True)
         self._context, self._request = context, request
         self.held_s = min(_WAIT_MAX_S, max(_WAIT_MIN_S, _WAIT_TRIPS * context.rpc.round_trip_s()))
-        self.resend_wait = self.held_s / 2
+        self.resend_wait, self.nearly_complete_at = self.held_s / 2, 0.0
 
     def items(self, _claims: tuple[bytes, ...], _chosen: bool) -> tuple[QueryItem, ...]:
         return ()
@@ -184,6 +210,7 @@ class _Call(Reading):
     def shorten_hold(self, now: float) -> None:
         """Do not wait long for the last calls: a liar may never call, and a rival stays first at a lagging server."""
         if self.is_nearly_complete():
+            self.nearly_complete_at = self.nearly_complete_at or now
             self.held_s = min(self.held_s, now - self.began + _LAST_CALLS_SHARE * self._request.hold_ms / 1000)
             self.probe_at = self.began + self.held_s
 
@@ -193,10 +220,21 @@ class _Call(Reading):
             return None
         return True if final or self._context.planner.method_views(self.objects[0], frozenset()) is not None else None
 
+    def _answers(self) -> list[bytes]:
+        replies = [matching.reply for matching in self.alike for _ in servers_of(matching.servers)]
+        return [reply.results[0].answer if isinstance(reply, QueryReply) else b"" for reply in replies]
+
+    def lacks_places(self) -> bool:
+        """Return whether b+1 servers gave no place, so that their queues differ from the others'."""
+        refusing = [m.servers for m in self.alike if isinstance(m.reply, QueryReply) and not m.reply.results[0].answer]
+        return self._context.quorums.exceeds_malevolent(sum(refusing))
+
+    def met_turns(self) -> bool:
+        """Return whether all but b of the calls say that turns explain the wait."""
+        return sum([not answer.startswith(IN_TURNS) for answer in self._answers()]) <= self._context.quorums.b
+
     def passed(self) -> int:
         """Return how many waiters were served first, by the servers' median, or -1 if most have given no place."""
-        counts: list[int] = []
-        for matching in self.alike:
-            answer = matching.reply.results[0].answer if isinstance(matching.reply, QueryReply) else b""
-            counts += [int(answer[:_COUNT_DIGITS]) if answer.isdigit() else -1 for _ in servers_of(matching.servers)]
+        told = [answer.removeprefix(IN_TURNS) for answer in self._answers()]
+        counts = [int(digits[:_COUNT_DIGITS]) if digits.isdigit() else -1 for digits in told]
         return sorted(counts)[len(counts) // 2]

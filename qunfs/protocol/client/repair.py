@@ -97,7 +97,8 @@ def repair(
             return NONE_GONE
         met_tombstone = (not outcome.done and phase.meets_tombstone()) or (read is not None and read.is_foiled())
         if queues and place is not None:
-            yield from place.wait(tuple(sorted(need | everything if _fit_one_read(need | everything) else need)))
+            if (yield from place.wait(tuple(sorted(need | everything if _fit_one_read(need | everything) else need)))):
+                progress.note_call()
             if context.planner.method_views(wanted, frozenset()) is not None:
                 return NONE_GONE
 
@@ -146,6 +147,10 @@ class _RepairProgress:
         self._until_turn_s = 0.0 if done else phase.turn()
         if not done and not self._until_turn_s:
             lost(self._context, objects)
+
+    def note_call(self) -> None:
+        """Record that the queue has called this client, so that its turn has come if there are any."""
+        self._until_turn_s = 0.0
 
     def forget_outcome(self) -> None:
         """Clear the last outcome, which must affect only the step that follows it."""

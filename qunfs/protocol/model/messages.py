@@ -239,6 +239,8 @@ OVER_ALLOWANCE: Final = b"over allowance"
 """The answer in a BUSY reply to an update that the growth limit refuses."""
 QUEUE_UP: Final = b"queue "
 """Start of the answer in a BUSY reply that tells the client to send :class:`Enqueue`.  A ticket follows."""
+IN_TURNS: Final = b"turns "
+"""Start of the answer to an :class:`Enqueue` if turns explain the wait."""
 
 
 class Enqueue(NamedTuple):
@@ -255,9 +257,12 @@ class Enqueue(NamedTuple):
     lot: int
     hold_ms: int
     """The time that the sender needs at the front."""
+    tickets: tuple[int, ...] = ()
+    """Optionally a ticket for each object, since their logical times may be far apart."""
 
     def pack(self, number: int) -> bytes:
-        return _pack(Type.ENQUEUE, number, self)
+        fields = (self.objects, self.ticket, self.lot, self.hold_ms)
+        return _pack(Type.ENQUEUE, number, (*fields, *self.tickets))
 
 
 class Watch(NamedTuple):

@@ -32,6 +32,8 @@ XATTR_FLAGS: Final = 15
 """The protocol from which GETATTR also says whether an object has extended attributes."""
 READ_LEASES: Final = 16
 """The protocol that added read leases."""
+QUEUED_TURNS: Final = 16
+"""The protocol from which turns order the queue instead of suspending it, and each object has its own ticket."""
 PROTOCOL: Final = 16
 """The newest protocol that this release supports."""
 OLDEST: Final = FIRST

@@ -6,11 +6,13 @@ that clients show, and the logical times of the updates that they have made.
 
 from collections import Counter
 from collections.abc import Container, Iterable
+from functools import partial
 from typing import Final, Generic, TypeVar
 
 from qunfs.protocol.model.messages import Enqueue
 from qunfs.protocol.model.recent_cache import Recent
 from qunfs.protocol.replica.admission import Rights
+from qunfs.protocol.replica.time_slicing import SLOT_S, Turns
 
 _Origin = TypeVar("_Origin")
 
@@ -42,6 +44,8 @@ class Waiter(Generic[_Origin]):
         """Number of times that it has come to the front."""
         self.passed = 0
         """Number of waiters ahead of this one whose updates have run while it waited."""
+        self.met_turns = self.met_others = False
+        """Whether one of its objects had turns, and whether another client held it up on one that had none."""
 
     def is_due_a_reply(self) -> bool:
         """Return whether the latest call is still to be sent."""
@@ -84,10 +88,21 @@ class ContentionQueue(Generic[_Origin]):
         self._last_called: dict[tuple[int, int], tuple[_Origin, int]] = {}
         """Map from the same keys to the connection and lot of the client's waiter that was last at the front."""
         self._charged = 0.0
+        self._turns, self._time = Turns(), 0.0
+        """The turns that decide whose waiters may be called, and the time on their clock."""
+
+    def follow(self, turns: Turns, time: float, now: float, has_changed: bool = False) -> None:
+        """Order the clients by these turns.  Call this before each use of the queue while there are any."""
+        has_changed |= int(time / SLOT_S) != int(self._time / SLOT_S)
+        self._turns, self._time = turns, time
+        if has_changed and self._waiters:
+            self._charge(now)
+            self._call()
 
     def join(self, waiter: Waiter[_Origin], rights: Rights, now: float) -> None:
         """Add a waiter, in place of an earlier request for the same operation."""
-        repaid_at = max([self._repaid_at.get((obj, waiter.client)) or now for obj in waiter.objects])
+        shared = [obj for obj in waiter.objects if obj not in self._turns.contests]  # A turn is the client's to waste.
+        repaid_at = max([self._repaid_at.get((obj, waiter.client)) or now for obj in shared], default=now)
         left_s = _hold_max_s(rights) - _WASTE_SHARE * max(0.0, repaid_at - now)
         if left_s <= 0 or not self._has_room(waiter):
             self.leave(waiter.origin, now, waiter.request.lot)
@@ -96,7 +111,7 @@ class ContentionQueue(Generic[_Origin]):
         self._charge(now)
         for old in self._of(waiter.origin, waiter.request.lot):
             waiter.passed = old.passed if old.number == waiter.number else 0
-            waiter.time = old.time
+            waiter.time, waiter.met_turns, waiter.met_others = old.time, old.met_turns, old.met_others
             self._drop(old, [obj for obj in old.objects if obj not in waiter.objects])
         # A time too short for an update would be wasted too, so a busy client would never get out of debt.
         waiter.hold_s = min(waiter.request.hold_ms / 1000, max(left_s, LIMITED_HOLD_MAX_S))
@@ -165,7 +180,7 @@ class ContentionQueue(Generic[_Origin]):
         self._places[waiter.client] -= len(waiter.objects)
         for obj in objects:
             if (obj, waiter.client) in self._held_s and (is_earned or self._was_last_called(waiter, obj)):
-                if not is_served:
+                if not is_served and obj not in self._turns.contests:
                     self._note_waste((obj, waiter.client))
                 del self._held_s[obj, waiter.client], self._last_called[obj, waiter.client]
                 self._send_back(waiter.client, obj, ticket if is_earned else max(ticket, _after(waiter)))
@@ -197,13 +212,49 @@ class ContentionQueue(Generic[_Origin]):
             self._held_s[obj, waiter.client] = self._held_s.get((obj, waiter.client), 0.0) + now - self._charged
         self._charged = now
 
+    def _in_turn(self) -> list[Waiter[_Origin]]:
+        """Claim the turns of all waiters' clients, and return the waiters that need not wait for one."""
+        turns = self._turns
+        if not turns.contests:
+            return self._waiters
+        claims = [(one.client, tuple([obj for obj in one.objects if obj in turns.contests])) for one in self._waiters]
+        for waiter, (_, contested) in zip(self._waiters, claims, strict=True):
+            waiter.met_turns |= len(contested) > 0
+        granted = list(dict.fromkeys(claims))
+        for _round in range(2):  # A later claim may take the turn from an earlier one.
+            granted = [claim for claim in granted if turns.claim(claim[0], claim[1], self._time)]
+        allowed = set(granted)
+        return [waiter for waiter, claim in zip(self._waiters, claims, strict=True) if claim in allowed]
+
+    def _first_on_each(self, waiters: list[Waiter[_Origin]]) -> list[Waiter[_Origin]]:
+        """Return the waiters for several busy objects that are first on each, by that object's own tickets."""
+        joint = [one for one in waiters if one.request.tickets]
+        if not joint:
+            return joint
+        rivals: dict[int, list[Waiter[_Origin]]] = {}
+        for waiter in waiters:
+            for obj in waiter.objects:
+                rivals.setdefault(obj, []).append(waiter)
+        joint = [one for one in joint if sum([len(rivals[obj]) > 1 for obj in one.objects]) > 1]
+        needed = {obj for one in joint for obj in one.objects}
+        first = {obj: min(rivals[obj], key=partial(self._rank_on, obj)) for obj in needed}
+        return [one for one in joint if all(first[obj] is one for obj in one.objects)]
+
+    def _rank_on(self, obj: int, waiter: Waiter[_Origin]) -> tuple[int, int, int, int]:
+        request = waiter.request
+        ticket = request.tickets[waiter.objects.index(obj)] if request.tickets else request.ticket
+        return max(self._floors.get((obj, waiter.client)) or 0, ticket), ticket, request.lot, waiter.client
+
     def _call(self) -> None:
         """Give each object to its first waiter that can have all its objects, even if another was called before."""
         self._waiters.sort(key=_rank)
         fronts: dict[int, Waiter[_Origin]] = {}
-        for waiter in self._waiters:
+        waiters = self._in_turn()
+        for waiter in self._first_on_each(waiters) + waiters:
             for obj in waiter.objects:
                 if obj in fronts:
+                    if waiter.met_turns and fronts[obj].client != waiter.client:
+                        waiter.met_others |= any(one in self._turns.contests for one in waiter.objects)
                     break
             else:
                 for obj in waiter.objects:

@@ -38,6 +38,7 @@ from qunfs.protocol.model.history import (
 )
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import (
+    IN_TURNS,
     OVER_ALLOWANCE,
     QUEUE_UP,
     Adopt,
@@ -76,7 +77,7 @@ from qunfs.protocol.model.messages import (
 from qunfs.protocol.model.operation import VOID, Code, MethodClass, Operation, Registry
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
-from qunfs.protocol.model.protocol_numbers import ALLOWANCE_REFUSALS, QUEUES, READ_LEASES
+from qunfs.protocol.model.protocol_numbers import ALLOWANCE_REFUSALS, QUEUED_TURNS, QUEUES, READ_LEASES
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 from qunfs.protocol.model.recent_cache import Recent
 from qunfs.protocol.replica.abandoned_record_limit import AbandonedRecordLimit
@@ -317,6 +318,8 @@ class Replica:
             client = 0 if origin.is_server else origin.principal
             number, message = parse_to_server_untrusted(payload, client, self.store.history)
             reply: bytes | None
+            if self._taking_turns.contests:
+                self._follow_turns(now, wall_ns)
             if isinstance(message, Query):
                 self.counters["queries"] += len(message.items)
                 if not message.items:
@@ -347,7 +350,7 @@ class Replica:
             elif isinstance(message, AskTurns):
                 if self._rights_of(origin) is not None:
                     self._turn_enforcer.ask(client, message, now, wall_ns)
-                    self._queue.dismiss(self._taking_turns.contests, now)
+                    self._follow_turns(now, wall_ns, has_changed=True)
                 reply = None
             elif isinstance(message, Enqueue):
                 self._enqueue(origin, number, message, now)
@@ -412,7 +415,7 @@ class Replica:
         self._watches.add(obj, key, Send(origin, _NO_SERVER, StatusReply({}).pack(number)))
 
     def _enqueue(self, origin: Origin, number: int, message: Enqueue, now: float) -> None:
-        """Give the sender a place in the queue, unless turns are in force or clients may not know the queue."""
+        """Give the sender a place in the queue, unless the cluster's protocol has none for these objects."""
         rights = self._rights_of(origin)
         waiter = Waiter(origin, 0 if origin.is_server else origin.principal, number, message)
         if not message.hold_ms:
@@ -423,7 +426,15 @@ class Replica:
             self._queue.join(waiter, rights, now)
 
     def _has_queue(self, objects: tuple[int, ...]) -> bool:
-        return self.limits.protocol >= QUEUES and not any(obj in self._taking_turns.contests for obj in objects)
+        has_turns = any(obj in self._taking_turns.contests for obj in objects)
+        return self.limits.protocol >= (QUEUED_TURNS if has_turns else QUEUES)
+
+    def _follow_turns(self, now: float, wall_ns: int, has_changed: bool = False) -> None:
+        """Let the turns order the queue or, in an older protocol, suspend it."""
+        if self.limits.protocol >= QUEUED_TURNS:
+            self._queue.follow(self._taking_turns, self._common_clock.read(now, wall_ns), now, has_changed)
+        elif has_changed:
+            self._queue.dismiss(self._taking_turns.contests, now)
 
     def _call_waiters(self, now: float) -> list[Send]:
         """Send the waiters that are due their objects' present histories."""
@@ -436,7 +447,8 @@ class Replica:
                 if not waiter.is_due_a_reply():
                     continue
                 parts = self._reader.answer((item,), None, self.limits.reply_bytes_max, waiter.client, now)
-                parts.set_answer(b"%d" % waiter.passed if waiter.hold_s else b"")
+                excuse = IN_TURNS if waiter.met_turns and not waiter.met_others else b""
+                parts.set_answer(b"%s%d" % (excuse, waiter.passed) if waiter.hold_s else b"")
                 reply = parts.pack(waiter.number)
             except ObjectDamaged:
                 reply = UpdateReply(Status.BUSY).pack(waiter.number)
@@ -459,6 +471,7 @@ class Replica:
             sends += self._resume(finished, now, wall_ns)
         if self._taking_turns.contests:
             sends += _to_servers(self._turn_enforcer.tick(now, wall_ns))
+            self._follow_turns(now, wall_ns, has_changed=True)
         if self._queue.fronts or self._queue.to_call:
             self._queue.tick(now)
             sends += self._call_waiters(now)
@@ -650,6 +663,7 @@ class Replica:
             put_off = self._turn_enforcer.put_off(request.client, candidate.objects, now, wall_ns)
             if put_off is not None:
                 return put_off
+            self._follow_turns(now, wall_ns, any(self._queue.bars(origin, obj) for obj in candidate.objects))
         if self._queue.fronts and (ticket := self._ticket_for(origin, candidate, own)):
             return UpdateReply(Status.BUSY, answer=QUEUE_UP + b"%d" % ticket)
         culled = self._invalid(request, message.column, wall_ns)

@@ -91,21 +91,25 @@ class Turns:
 
     def wait(self, client: int, objects: Sequence[int], time: float) -> float:
         """Return the seconds until the client's time slice, or give it the objects and return 0 if it may proceed."""
-        contests = [self.contests[obj] for obj in objects if obj in self.contests]
-        if not contests:
+        if self.claim(client, objects, time):
             return 0.0
-        slots = int(time / SLOT_S)
-        turn, slot = divmod(slots, _PLACES)
+        contests = [self.contests[obj] for obj in objects if obj in self.contests]
+        rivals = {c for each in contests for c, at in each.present.items() if time - at < _PRESENT_S}
+        return _next_turn(client, rivals, int(time / SLOT_S)) * SLOT_S - time
+
+    def claim(self, client: int, objects: Sequence[int], time: float) -> bool:
+        """Give the client the objects if it is its turn, and return whether so."""
+        contests = [self.contests[obj] for obj in objects if obj in self.contests]
+        turn, slot = divmod(int(time / SLOT_S), _PLACES)
         place = _place(turn, client)
         for contest in contests:
             contest.note(client, time)
         for contest in contests:
             if contest.is_held(turn, time) and _distance(contest.place, slot) < _distance(place, slot):
-                rivals = {c for each in contests for c, at in each.present.items() if time - at < _PRESENT_S}
-                return _next_turn(client, rivals, slots) * SLOT_S - time
+                return False
         for contest in contests:
             contest.hold(turn, place, time)
-        return 0.0
+        return True
 
     def told(self, client: int, objects: Sequence[int], time: float) -> None:
         """Count a "wait" reply that was sent to a client."""

@@ -160,7 +160,7 @@ def a_waiter_takes_one_place() -> None:
     )
 
 
-@_rule("turns suspend the queue", "test_turns_suspend_the_queue")
+@_rule("turns suspend the queue of protocol 15", "test_turns_suspend_the_queue_of_protocol_15")
 def waiters_stay_during_turns() -> None:
     """A rival at the front bars the client whose turn it is."""
     returns(ContentionQueue.dismiss, None)

@@ -14,7 +14,7 @@ from qunfs.protocol.model.lease import CHECK, LEASE_BYTES
 from qunfs.protocol.model.messages import HEADER, QUEUE_UP, AskTurns, Status, Type, UpdateReply
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
-from qunfs.protocol.model.protocol_numbers import QUEUES
+from qunfs.protocol.model.protocol_numbers import QUEUED_TURNS, QUEUES
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica import time_slicing
 from qunfs.protocol.replica.state_machine import Origin
@@ -86,11 +86,11 @@ class JointAppender(Appender):
     objects = (60, 61)
 
 
-def _with_ledgers():
-    site = Crowd()
+def _with_ledgers(**options):
+    site = Crowd(**options)
     site.registry = SIMULATED
     for server in range(6):
-        site.start(server)
+        site.start(server).limits = site.limits
     return site
 
 
@@ -159,8 +159,9 @@ def test_updates_of_several_objects_do_not_deadlock():
     _with_ledgers().add(10, Mover).check(55)
 
 
-def test_a_joint_update_asks_for_turns_if_only_one_of_its_objects_has_them():
-    site = _with_ledgers()
+@pytest.mark.parametrize(("protocol", "asked"), [(QUEUES, 1), (QUEUED_TURNS, 0)])
+def test_a_joint_update_gets_through_if_only_one_of_its_objects_has_turns(protocol, asked):
+    site = _with_ledgers(protocol=protocol)
     for rival in range(12):  # Each may spend a tenth of the time at the front.
         Rival(site, rival, "last_tickets", 61)
     for server in range(6):
@@ -169,13 +170,13 @@ def test_a_joint_update_asks_for_turns_if_only_one_of_its_objects_has_them():
     joint = site.add(3, Appender).add(1, JointAppender).workers[-1]
     site.until(lambda: joint.done, 4.0)
     assert joint.client.counters["turns awaited"] > 0
-    assert joint.client.counters["turns asked for"] == 1
+    assert joint.client.counters["turns asked for"] == asked
 
 
 @pytest.mark.pure
 def test_a_crowd_returns_to_the_queue_when_turns_end(monkeypatch):
     monkeypatch.setattr(time_slicing, "_DURATION_S", 1.5)
-    site = Crowd().add(20)
+    site = Crowd(protocol=QUEUES).add(20)
     site.run(0.2)
     for server in range(6):
         site.carry(server, Origin(False, 99, 1), AskTurns((FOUGHT_FOR,), True).pack(0))

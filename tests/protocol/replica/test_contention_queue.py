@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from qunfs.protocol.model.history import Kind
-from qunfs.protocol.model.messages import QUEUE_UP, AskTurns, Enqueue, Status
+from qunfs.protocol.model.messages import IN_TURNS, QUEUE_UP, AskTurns, Enqueue, Status
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.protocol_numbers import QUEUES
 from qunfs.protocol.model.quorum import threshold
@@ -29,9 +29,9 @@ class Site(Harness):
         replies = [(send.origin, send.payload) for send in sends if send.origin]
         return [(to, parse_reply_untrusted(data, (self._asked[to],), 6)[1].results[0].answer) for to, data in replies]
 
-    def join(self, origin, ticket, objects=(A,), lot=1, hold_ms=60_000):
+    def join(self, origin, ticket, objects=(A,), lot=1, hold_ms=60_000, tickets=()):
         self._asked[origin] = objects
-        return self.calls(self.step(0, origin, Enqueue(objects, ticket, lot, hold_ms).pack(lot)))
+        return self.calls(self.step(0, origin, Enqueue(objects, ticket, lot, hold_ms, tickets).pack(lot)))
 
     def leave(self, origin, objects=(A,), lot=1):
         return self.join(origin, 0, objects, lot, 0)
@@ -204,8 +204,52 @@ def test_a_client_has_a_limited_number_of_places():
     assert site.join(THREE, 1) == []
 
 
-def test_turns_suspend_the_queue():
+def _with_turns():
     site = Site()
+    site.step(0, THREE, AskTurns((A,), True).pack(0))
+    site.after(0.2)
+    return site
+
+
+def test_in_turns_a_client_is_called_whatever_tickets_a_rival_shows():
+    site, fronts = _with_turns(), set()
+    for _ in range(64):
+        for origin, ticket in ((ONE, 0), (TWO, 1 << 40)):
+            site.join(origin, ticket)
+        fronts.add(site.replica._queue.fronts[A].origin)
+        site.after(0.04)
+    assert fronts == {ONE, TWO}
+
+
+def test_in_turns_a_client_s_connections_queue_and_run_up_no_debt():
+    site = _with_turns()
+    for lot in range(1, 5):
+        assert site.join(ONE, lot, lot=lot) == [(ONE, IN_TURNS + b"0")]
+        assert site.join(ONE_AGAIN, 99) == []
+        assert site.after(0.51) == [(ONE_AGAIN, IN_TURNS + b"0")]
+        site.leave(ONE_AGAIN)
+    assert not site.replica._queue._repaid_at
+
+
+def test_turns_on_one_object_do_not_excuse_a_wait_for_another():
+    site = _with_turns()
+    site.join(TWO, 1, (B,))
+    assert site.join(ONE, 2, (A, B)) == []
+    assert site.leave(TWO, (B,)) == [(ONE, b"0")]
+
+
+def test_a_joint_waiter_is_ranked_on_each_object_and_cannot_stay_first():
+    site = Site()
+    site.join(TWO, 1000, (A,))
+    site.join(THREE, 2, (B,))
+    assert site.join(ONE, 999, (A, B), tickets=(999, 1)) == [(ONE, b"0")]
+    site.leave(ONE, (A, B))
+    assert site.join(ONE, 0, (A, B), tickets=(0, 0)) == []
+
+
+def test_turns_suspend_the_queue_of_protocol_15():
+    site = Site()
+    site.replica.limits = replace(site.replica.limits, protocol=QUEUES)
     site.join(ONE, 1)
     site.join(TWO, 2)
     assert site.calls(site.step(0, THREE, AskTurns((A,), True).pack(0))) == [(ONE, b""), (TWO, b"")]

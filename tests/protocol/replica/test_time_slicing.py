@@ -294,7 +294,7 @@ def _sent_by(site: ContentionHarness, client: int) -> list[bytes]:
 
 def test_a_client_keeps_its_turn_on_all_objects_whenever_it_reads() -> None:
     """A step on one object alone would leave the others to whoever asks next."""
-    site = ContentionHarness(round_trip=0.06, liars=(0,))
+    site = ContentionHarness(round_trip=0.06, liars=(0,), protocol=QUEUES)  # Later, its place in the queue does that.
     sent, worker = _sent_by(site, 1), Worker(site, 1)
     for rival in range(3):
         Rival(site, rival, "barriers")
