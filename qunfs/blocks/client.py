@@ -125,7 +125,7 @@ class BlockClient(ClientNetworkDriver[Dispatcher]):
 
     def excused_s(self, server: int) -> float:
         """Return the total time for which a server's transfers have waited for this client's own link."""
-        return self._client.excused_s[server]
+        return self._client.excused_s[server] if server < self._cluster.n else 0.0  # A resize may have removed it.
 
     def findings(self) -> list[Finding]:
         """Return the evidence of misbehaviour against servers, ordered by server."""
