@@ -55,6 +55,18 @@ from qunfs.protocol.model.quorum import mask_of
 _UNWRAPPED: Final = "^MOUNT_KILLED|^RESIZE_|start what does not run"
 """Pattern of the lines that scripts look for, which are not wrapped in a pipe."""
 _MOUNTS_SHOWN: Final = 4
+_RESIZE_PAUSE_S: Final = 15.0
+"""How long the pause of a resize may last before it counts as an outage.  Between sites it takes several seconds."""
+
+
+def _collect_past_pause(cluster: Cluster, client: str | None, seconds: float = 0.0, probe: bool = False) -> ClusterView:
+    """Return the cluster's state.  Wait out a short pause for a resize, as mounts do."""
+    until = time.monotonic() + _RESIZE_PAUSE_S
+    while True:
+        view = collect(cluster, client, seconds, probe=probe)
+        if view.resize is None or verdict(view).health is not Health.DOWN or time.monotonic() >= until:
+            return view
+        time.sleep(_RESIZE_PAUSE_S / 30)
 
 
 def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: bool) -> int:
@@ -63,7 +75,7 @@ def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: b
     asker, advice = None, []
     try:
         asker = (cluster := load(directory)).client(client)
-        view = collect(cluster, client, seconds, probe=True)
+        view = _collect_past_pause(cluster, client, seconds, probe=True)
         found, (health, summary, lines) = problems(view), verdict(view)
         if health is Health.DOWN and any(row["state"] == NOT_RUNNING for row in view.rows):
             advice = [_how_to_start(view)]
@@ -85,7 +97,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool, verbose: bool =
     """Print the status of replicas, block servers and mounts."""
     with ProgressLine() as line:
         line.show_on_terminal("querying the replicas")
-        view = collect(load(directory), client)
+        view = _collect_past_pause(load(directory), client)
     cluster, status, found = view.cluster, view.status, problems(view)
     contents = ContentsStatus(cluster, client, view) if cluster.replicates_contents else None
     records, abandoned = view.mounts, [record for record, _ in view.killed_mounts]
@@ -172,7 +184,7 @@ def _print_problems(view: ClusterView, found: Sequence[Problem]) -> None:
 def _print_overview(view: ClusterView, found: Sequence[Problem], suspected: Sequence[Suspect]) -> None:
     """Print one row for each server's replica and block server, and a summary of mounts and snapshots."""
     # Writers pass over a slow server, so missing blocks are normal.  Real losses and lies have their own problem codes.
-    states = {one["server"]: "suspected" for one in suspected if one["evidence"] != Ground.MISSING_BLOCKS.value}
+    states = {one["server"]: "suspected" for one in suspected if one.get("evidence") != Ground.MISSING_BLOCKS.value}
     states |= {one.server: one.code.name.lower().replace("_", " ") for one in reversed(found)}
     cells = []
     for server, row in enumerate(view.rows):

@@ -9,9 +9,11 @@ import pytest
 
 from qunfs import cluster
 from qunfs.cli import status_view
+from qunfs.cluster import resizing
 from qunfs.health.codes import Code
 from qunfs.health.view import ProbeResult, PublishedRecords
 from qunfs.host.mounts import MountRecord
+from qunfs.protocol.model.quorum import threshold
 from tests.support.commands import here
 from tests.support.health_views import CASES, view_of
 from tests.support.programs import stopped
@@ -30,6 +32,8 @@ def made(tmp_path_factory):
 
 @pytest.fixture
 def show(made, monkeypatch):
+    monkeypatch.setattr(status_view, "_RESIZE_PAUSE_S", 0.0)
+
     def lines_of(*options, down=(), rows=None, **fields):
         if down:
             fields |= {"replicas": dict.fromkeys(down), "blocks": {server: {"is_up": False} for server in down}}
@@ -61,6 +65,13 @@ def test_a_healthy_cluster_fits_a_terminal_with_one_row_for_each_server(show, mo
     assert len(lines) < 24
     assert max(map(len, lines)) <= 80
     assert [line.split()[0] for line in lines if "127.0.0.1:" in line] == list(map(str, ALL))
+
+
+def test_a_short_pause_for_a_resize_is_no_outage(made, monkeypatch, tmp_path):
+    resized = resizing.begin(cluster.create(tmp_path / "c", contents="replicated").directory, threshold(0, 0), None)
+    views = [view_of(made), view_of(resized, **CASES["RESIZE_PAUSED"])]
+    monkeypatch.setattr(status_view, "collect", lambda *_, **__: views.pop())
+    assert here("status", made.directory, "--check")[0] == 0
 
 
 def test_a_stopped_cluster_is_one_line(show):
