@@ -59,6 +59,7 @@ class Place:
         self._tickets: dict[int, int] = {}
         self._is_overdue = self._met_turns = False
         """Whether the last wait has timed out, and whether turns explain this operation's delays and repairs."""
+        self._was_out_of_turn = False
         self.called_by = 0
         """Bitmap of the servers that have called this operation to the front."""
         self.has_repaired = False
@@ -68,16 +69,16 @@ class Place:
         context, told = self._context, failed.ticket()
         if not told and context.limits.protocol < QUEUES:
             return False
-        is_overdue, self._is_overdue = self._is_overdue, False
-        if failed.turn():
+        self._was_out_of_turn = failed.turn() > 0
+        if self._was_out_of_turn:
+            self._is_overdue = False
             if not self._is_joint:
                 self._waits = 0
             if context.limits.protocol >= QUEUED_TURNS:
                 return True
             self._suspend(failed.candidate.objects)
             return False
-        if is_overdue:
-            ask_for_turns(context, failed.candidate.objects)
+        if self._asks_if_overdue():
             return False
         self._races_left -= int(failed.contended)
         if told or (has_raced and failed.contended and self._races_left < 0):
@@ -91,6 +92,12 @@ class Place:
             return True
         self._steps_counted += 1
         return False
+
+    def _asks_if_overdue(self) -> bool:
+        is_overdue, self._is_overdue = self._is_overdue, False
+        if is_overdue:
+            ask_for_turns(self._context, self._objects)
+        return is_overdue
 
     def _suspend(self, objects: tuple[int, ...]) -> None:
         """Stop queueing.  Failures during turns must not count, or a crowd would renew the turns forever."""
@@ -115,7 +122,8 @@ class Place:
         is_answered = phase.is_nearly_complete()
         passed = phase.passed() if is_answered else -1
         if not is_answered and self._waits <= _WAITS_MAX and context.limits.protocol >= QUEUED_TURNS:
-            self._is_overdue, self.called_by = True, 0  # Keep the place.  The next refusal shows if there are turns.
+            # Keep the place.  The refusals before and after this wait show whether turns explain it.
+            self._is_overdue, self.called_by = not self._was_out_of_turn, 0
             return False
         if context.limits.protocol >= QUEUED_TURNS and phase.lacks_places():
             ask_for_turns(context, objects)
@@ -132,7 +140,7 @@ class Place:
         has_changed = self._next_time(self._home) > before
         self.called_by, self._passed = phase.replied, self._passed + max(passed, int(has_changed))
         self._sure_until = context.now() + _SURE_SHARE * hold_ms / 1000
-        self._note_crowd(has_changed)
+        self._note_crowd(has_changed and not self._met_turns)  # In turns, a first try runs or shows that they last.
         return True
 
     def _tickets_for(self, objects: tuple[int, ...]) -> tuple[int, ...]:
@@ -157,15 +165,14 @@ class Place:
 
     def finish(self, done: UpdateRound | None = None) -> None:
         """Leave the queue after a success, and ask for turns if rivals keep wasting this client's time."""
-        if self._is_overdue:
-            ask_for_turns(self._context, self._objects)
+        self._asks_if_overdue()
         if self.called_by:
             if self.has_repaired and not self._met_turns:
                 lost(self._context, self._objects, max(1, _REPAIR_STEPS - self._steps_counted))
             self._count_delay()
         self.leave(done)
         self._joined = 0.0
-        self.has_repaired = self._met_turns = self._is_overdue = False
+        self.has_repaired = self._met_turns = self._was_out_of_turn = False
         self._ticket = self._passed = self._waits = self._steps_counted = 0
 
     def _count_delay(self) -> None:

@@ -90,14 +90,16 @@ class ContentionQueue(Generic[_Origin]):
         self._charged = 0.0
         self._turns, self._time = Turns(), 0.0
         """The turns that decide whose waiters may be called, and the time on their clock."""
+        self._handovers = 0
 
-    def follow(self, turns: Turns, time: float, now: float, has_changed: bool = False) -> None:
+    def follow(self, turns: Turns, time: float, now: float, is_tick: bool = False) -> None:
         """Order the clients by these turns.  Call this before each use of the queue while there are any."""
-        has_changed |= int(time / SLOT_S) != int(self._time / SLOT_S)
+        has_changed = is_tick or turns.handovers != self._handovers or int(time / SLOT_S) != int(self._time / SLOT_S)
         self._turns, self._time = turns, time
         if has_changed and self._waiters:
             self._charge(now)
             self._call()
+        self._handovers = turns.handovers
 
     def join(self, waiter: Waiter[_Origin], rights: Rights, now: float) -> None:
         """Add a waiter, in place of an earlier request for the same operation."""
@@ -253,7 +255,7 @@ class ContentionQueue(Generic[_Origin]):
         for waiter in self._first_on_each(waiters) + waiters:
             for obj in waiter.objects:
                 if obj in fronts:
-                    if waiter.met_turns and fronts[obj].client != waiter.client:
+                    if waiter.met_turns and fronts[obj].client != waiter.client:  # So this object has no turns.
                         waiter.met_others |= any(one in self._turns.contests for one in waiter.objects)
                     break
             else:

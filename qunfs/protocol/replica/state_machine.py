@@ -318,7 +318,7 @@ class Replica:
             client = 0 if origin.is_server else origin.principal
             number, message = parse_to_server_untrusted(payload, client, self.store.history)
             reply: bytes | None
-            if self._taking_turns.contests:
+            if self._taking_turns.contests and self.limits.protocol >= QUEUED_TURNS:
                 self._follow_turns(now, wall_ns)
             if isinstance(message, Query):
                 self.counters["queries"] += len(message.items)
@@ -350,7 +350,7 @@ class Replica:
             elif isinstance(message, AskTurns):
                 if self._rights_of(origin) is not None:
                     self._turn_enforcer.ask(client, message, now, wall_ns)
-                    self._follow_turns(now, wall_ns, has_changed=True)
+                    self._follow_turns(now, wall_ns)
                 reply = None
             elif isinstance(message, Enqueue):
                 self._enqueue(origin, number, message, now)
@@ -429,11 +429,11 @@ class Replica:
         has_turns = any(obj in self._taking_turns.contests for obj in objects)
         return self.limits.protocol >= (QUEUED_TURNS if has_turns else QUEUES)
 
-    def _follow_turns(self, now: float, wall_ns: int, has_changed: bool = False) -> None:
+    def _follow_turns(self, now: float, wall_ns: int, is_tick: bool = False) -> None:
         """Let the turns order the queue or, in an older protocol, suspend it."""
         if self.limits.protocol >= QUEUED_TURNS:
-            self._queue.follow(self._taking_turns, self._common_clock.read(now, wall_ns), now, has_changed)
-        elif has_changed:
+            self._queue.follow(self._taking_turns, self._common_clock.read(now, wall_ns), now, is_tick)
+        else:
             self._queue.dismiss(self._taking_turns.contests, now)
 
     def _call_waiters(self, now: float) -> list[Send]:
@@ -471,7 +471,7 @@ class Replica:
             sends += self._resume(finished, now, wall_ns)
         if self._taking_turns.contests:
             sends += _to_servers(self._turn_enforcer.tick(now, wall_ns))
-            self._follow_turns(now, wall_ns, has_changed=True)
+            self._follow_turns(now, wall_ns, is_tick=True)
         if self._queue.fronts or self._queue.to_call:
             self._queue.tick(now)
             sends += self._call_waiters(now)
@@ -663,8 +663,10 @@ class Replica:
             put_off = self._turn_enforcer.put_off(request.client, candidate.objects, now, wall_ns)
             if put_off is not None:
                 return put_off
-            self._follow_turns(now, wall_ns, any(self._queue.bars(origin, obj) for obj in candidate.objects))
+            self._follow_turns(now, wall_ns)
         if self._queue.fronts and (ticket := self._ticket_for(origin, candidate, own)):
+            if any(obj in self._taking_turns.contests and self._queue.bars(origin, obj) for obj in candidate.objects):
+                return UpdateReply(Status.BUSY, answer=b"1")  # The turn is another mount's of the same client.
             return UpdateReply(Status.BUSY, answer=QUEUE_UP + b"%d" % ticket)
         culled = self._invalid(request, message.column, wall_ns)
         if culled:

@@ -66,6 +66,8 @@ class Turns:
     def __init__(self) -> None:
         self.contests: dict[int, _TimeSlicedObject] = {}
         """Map from each time-sliced object to its state.  It is empty unless clients are contending."""
+        self.handovers = 0
+        """Number of times that an object has gone to another client."""
         self._asked: Counter[int] = Counter()
         self._told: dict[tuple[int, int], tuple[int, int]] = {}
         """Map from (client, object) to the last round in which the client was deferred, and how often in that round."""
@@ -108,6 +110,7 @@ class Turns:
             if contest.is_held(turn, time) and _distance(contest.place, slot) < _distance(place, slot):
                 return False
         for contest in contests:
+            self.handovers += contest.place != place
             contest.hold(turn, place, time)
         return True
 

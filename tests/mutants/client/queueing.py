@@ -110,7 +110,7 @@ def every_call_is_awaited() -> None:
 @mutant("who is not called asks for turns", QUEUE, f"{CROWD}::test_a_client_that_is_not_called_asks_for_turns")
 def waiters_never_give_up() -> None:
     """A rival that holds up each replica at another moment starves a client."""
-    returns(queueing.ask_for_turns, None, inside=Place.wait)
+    returns(Place._asks_if_overdue, False)
 
 
 @mutant("who loses time asks for turns", QUEUE, f"{LONG_WAITS}[three]")

@@ -133,3 +133,19 @@ def test_fifteen_clients_at_5_ms_wait_less_than_two_rounds_of_turns():
     site.run(1)
     turns(site)
     assert site.measure(9)[1] < 2 * 1.28
+
+
+class Occasional(Mount):
+    def _next(self):
+        self.site.clock.after(self.site.chance.expovariate(0.5), super()._next)
+
+
+@pytest.mark.parametrize("clients", [100, pytest.param(30, marks=pytest.mark.long)])
+def test_waits_that_time_out_in_turns_do_not_renew_them(clients):
+    site = Site(0, 0.002)
+    for one in range(100):
+        site.mounts.append(Occasional(site, 1 + one % clients, (), 1.0))
+    site.run(1)
+    turns(site)
+    site.run(13)
+    assert not site.replicas[0]._taking_turns.contests
