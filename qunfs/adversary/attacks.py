@@ -46,6 +46,8 @@ BURST: Final = 5
 ITEMS: Final = 8
 """Number of queries in one message of a flood."""
 NOBODY: Final = Credentials(65534, 65534)
+_READER: Final = Credentials(1000, 1000)
+"""The only user for whom the benchmark's read-only clients may act."""
 _NUMBERS: Final = 1 << 32
 _HOLD_MS: Final = 60_000
 
@@ -281,7 +283,7 @@ class HoardedLeases(Attack):
         if self.wall_ns >= self._stay_until_ns:
             self._first_server += enough
             self._stay()
-        reads = [Operation((obj,), (type_of(obj),), "attr.getattr", 1, pack(None), NOBODY) for obj in self.files]
+        reads = [Operation((obj,), (type_of(obj),), "attr.getattr", 1, pack(None), _READER) for obj in self.files]
         query = Query(tuple(QueryItem(read.objects, (b"",), read.wire) for read in reads))
         payloads = LeaseRenewal(0, 1.0).pack(), query.pack(self.next_number())
         return [((self._first_server + place) % n, payload) for place in range(enough) for payload in payloads]

@@ -9,7 +9,7 @@ from qunfs.adversary.attacks import BURST, ITEMS, KINDS, OF_READERS, Attack
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.read_leases import TERM_S
 from qunfs.protocol.replica.state_machine import Origin
-from tests.adversary.in_memory import READER, TARGET, WRITER, InMemory
+from tests.adversary.in_memory import READER, READS, TARGET, WRITER, InMemory
 from tests.protocol.adversaries.confined import CLIENT, VolumeHarness, empty
 
 
@@ -80,6 +80,7 @@ def test_the_front_of_the_queue_is_taken_and_not_used(kind: str, client: int) ->
 
 def test_leases_are_hoarded_at_two_servers_until_they_give_no_more_terms() -> None:
     world = VolumeHarness(rows=empty(), b=1)
+    world.rights[CLIENT] = READS
     attack = KINDS["hoarded-leases"](CLIENT, world.quorums, TARGET, Random(3))
     for link in range(5):
         attack.wall_ns += int(TERM_S / 2 * 1e9)
