@@ -165,9 +165,11 @@ class EarlyCalls(AdaptiveLiar):
 class NoCalls(EarlyCalls):
     """A replica that sends every update to the queue with a false ticket, and never calls a waiter."""
 
-    def _enqueue(self, origin: Origin, number: int, message: Enqueue, now: float) -> None:
+    def _enqueue(
+        self, origin: Origin, number: int, message: Enqueue, now: float, tickets: tuple[int, ...] = ()
+    ) -> None:
         if not self._lying:
-            super()._enqueue(origin, number, message, now)
+            super()._enqueue(origin, number, message, now, tickets)
 
 
 class Trickles(AdaptiveLiar):

@@ -8,6 +8,7 @@ from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory, barri
 from qunfs.protocol.model.messages import (
     Adopt,
     Enqueue,
+    JointEnqueue,
     Query,
     QueryReply,
     QueryResult,
@@ -32,6 +33,8 @@ def objects_of(message: ToServer) -> Objects:
         return (tuple(view.obj for view in message.request.views),)
     if isinstance(message, Adopt):
         return (message.record.objects,)
+    if isinstance(message, JointEnqueue):
+        return (message.request.objects,)
     return (message.objects,) if isinstance(message, Enqueue) else ()
 
 

@@ -18,6 +18,7 @@ from qunfs.protocol.model.messages import (
     Adopt,
     Culled,
     Enqueue,
+    JointEnqueue,
     Query,
     QueryItem,
     QueryReply,
@@ -121,6 +122,7 @@ class Liar(Server):
             return
         try:
             number, message = parse_to_server_untrusted(payload, 0 if origin.is_server else origin.principal)
+            message = message.request if isinstance(message, JointEnqueue) else message
             if isinstance(message, Enqueue):
                 payload = self._enqueued(origin, number, message) or payload
             sends = life.step(origin, payload, now, wall_ns)

@@ -13,6 +13,7 @@ from qunfs.protocol.model.messages import (
     Adopt,
     AskTurns,
     Enqueue,
+    JointEnqueue,
     Query,
     QueryReply,
     Reply,
@@ -105,6 +106,7 @@ class Narrator:
             return Said(client, "ADOPT", (message.record.objects,), message.record, hosts=message.hosts)
         if isinstance(message, AskTurns):  # they have no numbers, nor replies
             return Said(client, "TURNS", (message.objects,))
+        message = message.request if isinstance(message, JointEnqueue) else message
         if isinstance(message, Enqueue):
             return Said(client, "QUEUE" if message.hold_ms else "LEAVE", (message.objects,))
         assert isinstance(message, Query)

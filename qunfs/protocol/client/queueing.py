@@ -6,7 +6,7 @@ from qunfs.protocol.client.contention import ask_for_turns, broadcast, lost
 from qunfs.protocol.client.context import ClientContext, Running
 from qunfs.protocol.client.history_read import Reading
 from qunfs.protocol.client.update_round import UpdateRound, credible
-from qunfs.protocol.model.messages import IN_TURNS, Enqueue, QueryItem, QueryReply
+from qunfs.protocol.model.messages import IN_TURNS, Enqueue, JointEnqueue, QueryItem, QueryReply
 from qunfs.protocol.model.protocol_numbers import QUEUED_TURNS, QUEUES
 from qunfs.protocol.model.quorum import servers_of
 
@@ -115,7 +115,7 @@ class Place:
         self._is_joint |= len(objects) > 1
         context.counters["waits in queue"] += 1
         hold_ms = int(1000 * max(_HOLD_MIN_S, _HOLD_TRIPS * context.rpc.round_trip_s()))
-        phase = _Call(context, Enqueue(objects, self._ticket, self._lot, hold_ms, self._tickets_for(objects)))
+        phase = _Call(context, Enqueue(objects, self._ticket, self._lot, hold_ms), self._tickets_for(objects))
         if self._waits <= _WAITS_MAX:
             yield phase
             phase.note_new()
@@ -196,11 +196,11 @@ class Place:
 class _Call(Reading):
     """A read of histories that each server answers when the client is at the front of its queue."""
 
-    __slots__ = ("_context", "_request", "nearly_complete_at")
+    __slots__ = ("_context", "_request", "_tickets", "nearly_complete_at")
 
-    def __init__(self, context: ClientContext, request: Enqueue) -> None:
+    def __init__(self, context: ClientContext, request: Enqueue, tickets: tuple[int, ...]) -> None:
         super().__init__("QUEUE", range(context.quorums.n), context.cache, (request.objects,), True, everyone=True)
-        self._context, self._request = context, request
+        self._context, self._request, self._tickets = context, request, tickets
         self.held_s = min(_WAIT_MAX_S, max(_WAIT_MIN_S, _WAIT_TRIPS * context.rpc.round_trip_s()))
         self.resend_wait, self.nearly_complete_at = self.held_s / 2, 0.0
 
@@ -208,7 +208,7 @@ class _Call(Reading):
         return ()
 
     def message(self, _server: int) -> bytes:
-        return self._request.pack(self.number)
+        return JointEnqueue(self._request, self._tickets).pack(self.number)
 
     def is_nearly_complete(self) -> bool:
         """Return whether at most b calls of a quorum are missing."""

@@ -257,12 +257,20 @@ class Enqueue(NamedTuple):
     lot: int
     hold_ms: int
     """The time that the sender needs at the front."""
-    tickets: tuple[int, ...] = ()
-    """Optionally a ticket for each object, since their logical times may be far apart."""
 
     def pack(self, number: int) -> bytes:
-        fields = (self.objects, self.ticket, self.lot, self.hold_ms)
-        return _pack(Type.ENQUEUE, number, (*fields, *self.tickets))
+        return _pack(Type.ENQUEUE, number, self)
+
+
+class JointEnqueue(NamedTuple):
+    """An :class:`Enqueue` that also has a ticket for each object, since their logical times may be far apart."""
+
+    request: Enqueue
+    tickets: tuple[int, ...]
+
+    def pack(self, number: int) -> bytes:
+        objects, ticket, lot, hold_ms = self.request
+        return _pack(Type.ENQUEUE, number, (objects, ticket, lot, hold_ms, *self.tickets))
 
 
 class Watch(NamedTuple):
@@ -629,6 +637,7 @@ ToServer = (
     | Roll
     | AskTurns
     | Enqueue
+    | JointEnqueue
     | Watch
     | LeaseRenewal
     | ClockQuestion

@@ -44,6 +44,7 @@ from qunfs.protocol.model.messages import (
     Culled,
     Enqueue,
     Followed,
+    JointEnqueue,
     LeaseNotice,
     LeaseRenewal,
     Listed,
@@ -356,14 +357,15 @@ def _ask_turns_untrusted(body: object) -> AskTurns:
     return AskTurns(tuple([_object_untrusted(obj) for obj in _list_untrusted(objects, _OBJECTS_MAX)]), begin)
 
 
-def _enqueue_untrusted(body: object) -> Enqueue:
+def _enqueue_untrusted(body: object) -> Enqueue | JointEnqueue:
     fields = _list_untrusted(body, 4 + _OBJECTS_MAX)
     listed, ticket, lot, hold_ms = _fields_untrusted(fields[:4], tuple, int, int, int)
     tickets = _fields_untrusted(fields[4:], *[int] * len(listed)) if fields[4:] else ()
     objects = [_object_untrusted(obj) for obj in _list_untrusted(listed, _OBJECTS_MAX)]
     if not objects or objects != sorted(set(objects)) or min(ticket, lot, hold_ms) < 0:
         raise MalformedMessage("objects missing or out of order, or a negative number")
-    return Enqueue(tuple(objects), ticket, lot, hold_ms, tickets)
+    request = Enqueue(tuple(objects), ticket, lot, hold_ms)
+    return JointEnqueue(request, tickets) if tickets else request
 
 
 def _watch_untrusted(body: object) -> Watch:

@@ -32,9 +32,11 @@ _FLOORS_KEPT: Final = 8_192
 class Waiter(Generic[_Origin]):
     """One request to be called."""
 
-    def __init__(self, origin: _Origin, client: int, number: int, request: Enqueue) -> None:
+    def __init__(
+        self, origin: _Origin, client: int, number: int, request: Enqueue, tickets: tuple[int, ...] = ()
+    ) -> None:
         self.origin, self.client, self.number, self.request = origin, client, number, request
-        self.objects = request.objects
+        self.objects, self.tickets = request.objects, tickets
         self.rank = (request.ticket, request.ticket, request.lot, client)
         self.hold_s = 0.0
         """The time that it may spend at the front, or 0 if it has no place and is answered like any read."""
@@ -230,7 +232,7 @@ class ContentionQueue(Generic[_Origin]):
 
     def _first_on_each(self, waiters: list[Waiter[_Origin]]) -> list[Waiter[_Origin]]:
         """Return the waiters for several busy objects that are first on each, by that object's own tickets."""
-        joint = [one for one in waiters if one.request.tickets]
+        joint = [one for one in waiters if one.tickets]
         if not joint:
             return joint
         rivals: dict[int, list[Waiter[_Origin]]] = {}
@@ -244,7 +246,7 @@ class ContentionQueue(Generic[_Origin]):
 
     def _rank_on(self, obj: int, waiter: Waiter[_Origin]) -> tuple[int, int, int, int]:
         request = waiter.request
-        ticket = request.tickets[waiter.objects.index(obj)] if request.tickets else request.ticket
+        ticket = waiter.tickets[waiter.objects.index(obj)] if waiter.tickets else request.ticket
         return max(self._floors.get((obj, waiter.client)) or 0, ticket), ticket, request.lot, waiter.client
 
     def _call(self) -> None:

@@ -52,6 +52,7 @@ from qunfs.protocol.model.messages import (
     ClockReply,
     Culled,
     Enqueue,
+    JointEnqueue,
     LeaseRenewal,
     LivesReply,
     Query,
@@ -355,6 +356,9 @@ class Replica:
             elif isinstance(message, Enqueue):
                 self._enqueue(origin, number, message, now)
                 reply = None
+            elif isinstance(message, JointEnqueue):
+                self._enqueue(origin, number, message.request, now, message.tickets)
+                reply = None
             elif isinstance(message, Watch):
                 self._watch(origin, number, message)
                 reply = None
@@ -414,10 +418,12 @@ class Replica:
                 )
         self._watches.add(obj, key, Send(origin, _NO_SERVER, StatusReply({}).pack(number)))
 
-    def _enqueue(self, origin: Origin, number: int, message: Enqueue, now: float) -> None:
+    def _enqueue(
+        self, origin: Origin, number: int, message: Enqueue, now: float, tickets: tuple[int, ...] = ()
+    ) -> None:
         """Give the sender a place in the queue, unless the cluster's protocol has none for these objects."""
         rights = self._rights_of(origin)
-        waiter = Waiter(origin, 0 if origin.is_server else origin.principal, number, message)
+        waiter = Waiter(origin, 0 if origin.is_server else origin.principal, number, message, tickets)
         if not message.hold_ms:
             self._queue.leave(origin, now, message.lot, message.ticket)
         elif rights is None or not self._has_queue(message.objects):

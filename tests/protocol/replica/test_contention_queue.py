@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from qunfs.protocol.model.history import Kind
-from qunfs.protocol.model.messages import IN_TURNS, QUEUE_UP, AskTurns, Enqueue, Status
+from qunfs.protocol.model.messages import IN_TURNS, QUEUE_UP, AskTurns, Enqueue, JointEnqueue, Status
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.protocol_numbers import QUEUES
 from qunfs.protocol.model.quorum import threshold
@@ -31,7 +31,7 @@ class Site(Harness):
 
     def join(self, origin, ticket, objects=(A,), lot=1, hold_ms=60_000, tickets=()):
         self._asked[origin] = objects
-        return self.calls(self.step(0, origin, Enqueue(objects, ticket, lot, hold_ms, tickets).pack(lot)))
+        return self.calls(self.step(0, origin, JointEnqueue(Enqueue(objects, ticket, lot, hold_ms), tickets).pack(lot)))
 
     def leave(self, origin, objects=(A,), lot=1):
         return self.join(origin, 0, objects, lot, 0)
