@@ -61,12 +61,13 @@ _RESIZE_PAUSE_S: Final = 15.0
 
 def _collect_past_pause(cluster: Cluster, client: str | None, seconds: float = 0.0, probe: bool = False) -> ClusterView:
     """Return the cluster's state.  Wait out a short pause for a resize, as mounts do."""
-    until = time.monotonic() + _RESIZE_PAUSE_S
-    while True:
-        view = collect(cluster, client, seconds, probe=probe)
-        if view.resize is None or verdict(view).health is not Health.DOWN or time.monotonic() >= until:
-            return view
+    view, until = collect(cluster, client, seconds, probe=probe), time.monotonic() + _RESIZE_PAUSE_S
+    while view.resize is not None and verdict(view).health is Health.DOWN and time.monotonic() < until:
         time.sleep(_RESIZE_PAUSE_S / 30)
+        view = collect(cluster, client, seconds, probe=probe)  # The seal may have come in the middle of the last one.
+        if view.resize is not None and view.resize.stage is ResizeStage.COPYING:
+            break
+    return view
 
 
 def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: bool) -> int:
