@@ -18,6 +18,7 @@ import trio
 from qunfs import cluster
 from qunfs.cluster.config_updates import add_client
 from qunfs.host import mounts
+from qunfs.nfs.name_cache_waits import NAME_CACHE_TIMEOUT_S
 from qunfs.protocol.replica.read_leases import QUIET_S
 from tests.support.acls import ACCESS, encode
 from tests.support.clusters import started
@@ -205,3 +206,15 @@ def test_an_nfs_server_sees_each_change_at_once(site, writer, tmp_path):
         eventually(lambda: site.counter(server.process.pid, RECALLS))
     finally:
         server.kill()
+
+
+def test_a_leased_parent_does_not_keep_a_directory_s_old_mode(site, writer):
+    name = filled(writer)
+    (writer / name / "a").chmod(0o700)
+    with site.mount("allow_other") as (reader, pid):
+        site.until_leased(pid, lambda: view(reader / name))
+        (writer / name / "a").chmod(0o755)
+        time.sleep(2 * NAME_CACHE_TIMEOUT_S)
+        assert (
+            subprocess.check_output(["cat", reader / name / "other", reader / name / "a/f"], user=1001) == b"otherold"
+        )
