@@ -10,7 +10,7 @@ from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.read_leases import TERM_S
 from qunfs.protocol.replica.state_machine import Origin
 from tests.adversary.in_memory import READER, READS, TARGET, WRITER, InMemory
-from tests.protocol.adversaries.confined import CLIENT, VolumeHarness, empty
+from tests.support.confined import CLIENT, VolumeHarness, empty
 
 
 def begun(kind: str, client: int = WRITER) -> tuple[InMemory, Attack]:

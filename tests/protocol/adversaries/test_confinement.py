@@ -35,7 +35,8 @@ from qunfs.registers import messages as registers
 from qunfs.registers.records import key_of, new_record
 from qunfs.registers.variants import u_dissemination
 from qunfs.server.registers import RegisterService
-from tests.protocol.adversaries.confined import (
+from tests.support import shelf
+from tests.support.confined import (
     CLAIM,
     CLIENT,
     FILE,
@@ -54,7 +55,6 @@ from tests.protocol.adversaries.confined import (
     empty,
     tree,
 )
-from tests.support import shelf
 from tests.support.programs import PATIENCE_S
 from tests.support.register_liars import Keys
 from tests.support.simulated_clock import WALL_ORIGIN_NS

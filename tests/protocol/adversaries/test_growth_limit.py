@@ -20,7 +20,8 @@ from qunfs.protocol.replica.growth_limit import ALLOWANCE_MIN, daily_allowance
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.service import Service
-from tests.protocol.adversaries.confined import (
+from tests.support import delegation_calls as calls
+from tests.support.confined import (
     BYSTANDER,
     CLAIM,
     CLIENT,
@@ -35,7 +36,6 @@ from tests.protocol.adversaries.confined import (
     VolumeHarness,
     stage_with_volume,
 )
-from tests.support import delegation_calls as calls
 from tests.support.delegation_harness import Actor
 from tests.support.harness import RIGHTS
 

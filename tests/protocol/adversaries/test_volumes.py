@@ -25,7 +25,8 @@ from qunfs.protocol.model.messages import Roll, Status, Type
 from qunfs.protocol.model.operation import CHAIN, GROUP, Code, Context
 from qunfs.protocol.model.protocol_numbers import SHARING
 from qunfs.protocol.store.interface import NO_ROWS, Overlay
-from tests.protocol.adversaries.confined import (
+from tests.support import delegation_calls as calls
+from tests.support.confined import (
     CLAIM,
     CLIENT,
     FILE,
@@ -45,7 +46,6 @@ from tests.protocol.adversaries.confined import (
     VolumeHarness,
     stage_with_volume,
 )
-from tests.support import delegation_calls as calls
 from tests.support.delegation_harness import Actor
 from tests.support.harness import CREDENTIALS
 
