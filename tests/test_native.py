@@ -88,7 +88,7 @@ def test_compiled_objects_take_no_weak_references() -> None:
     Nobody does so to exceptions, to Recent and to the replica's generic containers, which inherit from classes of
     Python; the others are classes of Python.
     """
-    generic = {"ContentionQueue", "Parked", "Parking", "RowWatches", "Waiter"}
+    generic = {"ContentionQueue", "GrantedLeases", "Parked", "Parking", "RowWatches", "Waiter", "_Reader"}
     assert set(_run(["-c", WEAKLY_REFERENCED]).split()) == generic | {"Ground", "Mode", "Recent", "Squash", "View"}
 
 
