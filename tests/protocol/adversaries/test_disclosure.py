@@ -28,6 +28,7 @@ from qunfs.protocol.model.messages import (
     ChangeFeedRequest,
     ClockQuestion,
     Enqueue,
+    LeaseRenewal,
     Query,
     QueryItem,
     Recall,
@@ -205,6 +206,7 @@ class Spy:
         ]
         yield from [Enqueue((NEW + SERVERS,), 1, 1, hold_ms).pack(1) for hold_ms in (100, 0)]
         yield Watch(obj, b"").pack(1)
+        yield LeaseRenewal(0, 1.0).pack(1)
         yield AskTurns((NEW + SERVERS,), True).pack(1)
 
     def _query(self, method: str, objects: tuple[int, ...], argument: bytes, who: Credentials) -> None:
