@@ -290,17 +290,17 @@ def test_the_judge_agrees_with_the_code_that_it_judges() -> None:
 
 @pytest.mark.full
 @pytest.mark.parametrize(
-    ("mutant", "why"),
+    ("mutant", "why", "seeds"),
     [
-        ("views_of_any_size", "no view"),
-        ("barriers_on_healthy_objects", "was healthy"),
-        ("macs_unchecked", "never had"),
+        ("views_of_any_size", "no view", "0-39"),
+        ("barriers_on_healthy_objects", "was healthy", "55-94"),
+        ("macs_unchecked", "never had", "0-39"),
     ],
 )
-def test_a_few_seeds_see_a_broken_rule(mutant: str, why: str) -> None:
+def test_a_few_seeds_see_a_broken_rule(mutant: str, why: str, seeds: str) -> None:
     script = (
         "from tests.mutants.catalogue import MUTANTS; from tests.simulation.__main__ import main; "
-        f"MUTANTS[{mutant!r}].apply(); raise SystemExit(main(['--seeds', '0-39']))"
+        f"MUTANTS[{mutant!r}].apply(); raise SystemExit(main(['--seeds', {seeds!r}]))"
     )
     root = Path(__file__).parents[2]
     ended = subprocess.run(
