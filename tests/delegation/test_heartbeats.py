@@ -113,7 +113,9 @@ def test_polls_do_not_contend_with_a_heartbeat_that_is_half_delivered(stage, hol
     queue_lock_file(holder, 8)
     holder.reply_s = 0.15
     holder.send = lambda server, payload: stage.carry_in(0.15 + 0.02 * server, server, holder.origin, payload)
+    before = waiter.counters["updates"]
     assert saw_lock_file(call, run(waiter, call)[0])
+    assert waiter.counters["updates"] - before <= 2  # The call itself, and one recall or request to flush.
 
 
 def test_many_waiters_do_not_crowd_out_heartbeats(stage, holder):

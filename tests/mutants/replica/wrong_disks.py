@@ -76,7 +76,7 @@ def damage_is_ignored() -> None:
 @mutant(
     "a first start ignores the peers' counts",
     RULE,
-    "tests/simulation/test_boots.py::test_the_right_disks_work_after_all_servers_have_passed_for_new",
+    "tests/protocol/replica/test_startup.py::test_a_first_start_does_not_outdate_a_disk_that_is_only_missing",
 )
 def a_first_start_passes_the_peers() -> None:
     """A server that started empty outdates its real disk, which is refused when it returns."""

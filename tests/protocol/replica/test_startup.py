@@ -369,3 +369,9 @@ def test_a_liar_that_tells_of_itself_has_nobody_else_doubted() -> None:
     renewals = _connected()
     assert not renewals.told(0, _lives(s0=7))
     assert renewals.apart == 1
+
+
+def test_a_first_start_does_not_outdate_a_disk_that_is_only_missing() -> None:
+    begun = Begun()
+    begun.told({1: (0, THIRD), **dict.fromkeys((2, 3, 4, 5), NOBODY)})
+    assert (begun.beginning.stage, count_of(begun.life.start)) == (Stage.ANNOUNCING, 1)
