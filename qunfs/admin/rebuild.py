@@ -11,14 +11,13 @@ import trio
 
 from qunfs.admin.empty_start import require_may_start_empty, require_redundancy
 from qunfs.admin.servers import start
-from qunfs.base.paths import require_link_target
 from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
 from qunfs.health import stop_safety
 from qunfs.health.collect import collect_servers
 from qunfs.health.replicas import progress
-from qunfs.host import processes, systemd_units
+from qunfs.host import disks, processes, systemd_units
 from qunfs.protocol.model.errors import LocalError, StorageError
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.scan.abandoned_records import AbandonedRecords
@@ -36,7 +35,7 @@ def discard(cluster: Cluster, server: int, force: bool) -> Path | None:
     if not cluster.is_here(server):
         raise LocalError(f"server {server} is not on this machine: run the same command on its machine")
     require_redundancy(cluster, server)
-    require_link_target(cluster.data_directory(server))
+    disks.require_present(cluster, *disks.directories_of(cluster, server))
     require_own_data(cluster, server)
     with processes.maintenance_lock(cluster):
         if force:

@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import BinaryIO
 
 from qunfs.admin.empty_start import has_data, require_may_start_empty
+from qunfs.base.formatting import named
 from qunfs.base.paths import give_to_owner, is_root_visiting, open_log
 from qunfs.cluster import Cluster
-from qunfs.host import processes, systemd_units
+from qunfs.host import disks, processes, systemd_units
 from qunfs.metrics import address
 from qunfs.protocol.model.errors import LocalError
 from qunfs.upkeep.schedule import keeper_here
@@ -71,11 +72,13 @@ def start(
             warn(f"warning: replicas run as root; the owner of {loaded.directory} will need a chown -R to run them")
         processes.start_and_wait(loaded, some, arguments, on_listening=on_listening)
 
-    empty = [server for server in servers if not has_data(loaded, server)]
-    others = [server for server in servers if server not in empty]
-    launch(others)
+    late = {server: why for server in servers if (why := disks.why_missing(loaded, loaded.data_directory(server)))}
+    empty = [server for server in servers if server not in late and not has_data(loaded, server)]
+    launch([server for server in servers if server not in late and server not in empty])
     lost = require_may_start_empty(loaded, empty) if 0 < len(empty) < loaded.n else []
     launch(empty)
+    if late:
+        raise LocalError(f"{named('server', list(late))} did not start: {late[min(late)]}")
     return lost
 
 

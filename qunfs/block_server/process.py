@@ -9,7 +9,6 @@ import sqlite3
 from collections.abc import Callable
 from pathlib import Path
 
-from qunfs.base.paths import require_link_target
 from qunfs.base.system_errors import explained, process_remedy
 from qunfs.block_server import folder, index, priority
 from qunfs.block_server.request_handler import RequestHandler
@@ -18,7 +17,7 @@ from qunfs.block_server.store import BlockStore, log
 from qunfs.block_server.supervisor import pid_file
 from qunfs.blocks import malloc_tuning
 from qunfs.cluster import Cluster
-from qunfs.host import metrics_channel
+from qunfs.host import disks, metrics_channel
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.quorum import QuorumSystem
 
@@ -36,6 +35,8 @@ def run(
     """Serve until killed, or return the exit code of a failure."""
     directory = cluster.blocks_directory(server)
     try:
+        disks.track_mount(directory, accept_loss=False)
+        disks.require_present(cluster, directory)
         _lock(directory)
         store = _open(cluster, server, durable)
         fingerprint = _fingerprint(directory)  # Later, the path may lead to another disk.
@@ -91,7 +92,6 @@ def _fingerprint(directory: Path) -> bytes:
 
 def _lock(directory: Path) -> None:
     """Lock the directory for the lifetime of this process, waiting if another block server holds it."""
-    require_link_target(directory)
     with contextlib.suppress(FileExistsError):
         directory.mkdir(mode=0o700)
     opened = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)

@@ -15,7 +15,7 @@ from typing import Final
 
 from qunfs.base.paths import read_small
 from qunfs.cluster import Cluster
-from qunfs.host import processes
+from qunfs.host import disks, processes
 from qunfs.protocol.model.errors import LocalError
 
 log = logging.getLogger("qunfs.blocks")
@@ -119,6 +119,8 @@ def require_running(cluster: Cluster, servers: Sequence[int]) -> None:
         path = processes.server_log(cluster, server)
         before = processes.tail_of(path)
         while block_pid(cluster, server) is None:
+            if why := disks.why_missing(cluster, cluster.blocks_directory(server)):
+                raise LocalError(f"block server {server} does not listen: {why}")
             last = processes.tail_of(path)
             _, has_stopped, why = last.partition(f"block server {server} stops: ")
             if (has_stopped and last != before) or time.monotonic() > end:

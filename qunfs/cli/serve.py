@@ -14,7 +14,8 @@ def serve(
     server: Annotated[int, typer.Option("--server", min=0, metavar="I", help="Number of the replica, from 0.")],
     durability: DurabilityOption = Durability.SYNC,
     accept_loss: Annotated[
-        bool, typer.Option("--accept-loss", help="Start even if a power cut may have undone recent operations.")
+        bool,
+        typer.Option("--accept-loss", help="Start despite an unmounted disk, or operations lost in a power cut."),
     ] = False,
     listen: ListenOption = None,
     metrics: MetricsAddress = None,

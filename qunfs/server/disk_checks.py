@@ -1,6 +1,5 @@
-"""Checks for a wrong or missing disk, made before a server opens its data."""
+"""The check for a wrong disk, made before a server opens its data."""
 
-import os
 from contextlib import suppress
 from pathlib import Path
 
@@ -19,17 +18,3 @@ def require_own_disk(directory: Path, server: int) -> None:
             f"{directory} holds the data of server {owner}, not of server {server}, and was left untouched: "
             "put the right disk there, or an empty one if that is lost"
         )
-
-
-def track_mount(directory: Path, accept_loss: bool) -> bool:
-    """Record that a data directory is a mount point, and return whether it has been one but is none now.
-
-    ``accept_loss`` deletes the record.
-    """
-    marker, is_mounted = directory.with_name(f"{directory.name}.mounted"), os.path.ismount(directory.resolve())
-    with suppress(OSError):  # The server's own directory may be read-only.
-        if is_mounted:
-            marker.touch()
-        elif accept_loss:
-            marker.unlink()
-    return not is_mounted and marker.exists()

@@ -21,6 +21,7 @@ from qunfs.cluster.model import LOSS_NOTICE
 from qunfs.cluster.reload_check import renewed_servers
 from qunfs.cluster.resize_gate import ResizeGate
 from qunfs.cluster.watcher import ConfigWatcher
+from qunfs.host import disks
 from qunfs.host.reloading import ReloadReport, write_reload_report
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
@@ -40,7 +41,6 @@ from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.registers.messages import is_about_registers
 from qunfs.server.checkpoints import CheckpointScheduler
 from qunfs.server.compaction import CompactionScheduler
-from qunfs.server.disk_checks import track_mount
 from qunfs.server.fair_scheduler import FairScheduler
 from qunfs.server.lmdb_rows import Durability
 from qunfs.server.peer_links import QUEUED_FOR_PEER_MAX as QUEUED_FOR_PEER_MAX
@@ -656,6 +656,7 @@ def run(
 
     Raises QunfsError if the replica cannot start.
     """
+    disks.track_mount(cluster.data_directory(server), accept_loss)
     carried = _RestartState(cluster)
     carried.on_reload = on_reload
     carried.on_service = on_service
@@ -683,6 +684,7 @@ def _run_once(
     cluster = carried.cluster
     genesis = cluster.genesis
     rows = genesis_rows(genesis.uid, genesis.gid, genesis.mode, genesis.time_ns)
+    disks.require_present(cluster, cluster.data_directory(server))
     store = open_store(cluster.data_directory(server), rows, durability, accept_loss)
     clean = True
     service = None
@@ -694,7 +696,7 @@ def _run_once(
         service.on_reload = carried.on_reload
         if carried.on_service is not None:
             carried.on_service(service)
-        service.begin(track_mount(cluster.data_directory(server), accept_loss))
+        service.begin()
         service.listen()
         garbage_collection.collect_rarely()
         clean = False

@@ -1,5 +1,6 @@
 """Broken rules for servers that start with a missing, old or foreign disk."""
 
+from qunfs.host import disks
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.protocol.replica import startup
 from qunfs.protocol.replica.incarnation_numbering import UNKNOWN, Life
@@ -39,16 +40,13 @@ def empty_servers_are_witnesses() -> None:
 
 
 @mutant(
-    "an unmounted disk is no new one", RULE, f"{TESTS}::test_servers_whose_disks_are_all_unmounted_begin_no_new_cluster"
+    "an unmounted disk is no new one",
+    RULE,
+    "tests/host/test_disks.py::test_neither_process_writes_to_a_bare_mount_point",
 )
 def unmounted_disks_are_new() -> None:
-    """Clients see an empty file system, and lose what they write there."""
-
-    def forget(real, self, wall_ns):
-        self._has_run = False
-        real(self, wall_ns)
-
-    wrap(Beginning._check_for_loss, forget)
+    """A server fills the system's disk, and loses those writes when its own disk is mounted."""
+    returns(disks._bare_mount_point, None)
 
 
 @mutant(

@@ -1,0 +1,99 @@
+"""Keep a server from using a bare mount point in place of its disk.
+
+If ``data`` or ``blocks`` is on a disk of its own, the file ``data.mounted`` or ``blocks.mounted`` beside it names the
+mount point.  An empty file stands for the directory itself.
+"""
+
+import os
+import shlex
+from contextlib import suppress
+from pathlib import Path
+
+from qunfs.base.paths import creating, is_mount_point, read_small, replacing, require_link_target, sync_directory
+from qunfs.cluster import Cluster
+from qunfs.protocol.model.errors import LocalError
+
+
+def directories_of(cluster: Cluster, server: int) -> list[Path]:
+    """Return the directories in which a server stores data."""
+    return [cluster.data_directory(server), *[cluster.blocks_directory(server)] * cluster.replicates_contents]
+
+
+def why_missing(cluster: Cluster, directory: Path) -> str:
+    """Return which disk a directory lacks and what to do about it, or "" if it lacks none."""
+    home, where = directory.parent, shlex.quote(str(cluster.directory))
+    try:
+        require_link_target(home)
+        require_link_target(directory)
+        if not os.listdir(home):
+            return (
+                f"{home} is empty: mount its disk, or bring its keys; if they are gone for good: "
+                f"qunfs server replace {where} {home.name.rpartition('.')[2]}"
+            )
+    except LocalError as error:
+        return str(error)
+    except OSError:  # Opening the directory reports this.
+        return ""
+    if (bare := _bare_mount_point(directory)) is None:
+        return ""
+    return (
+        f"no disk is mounted at {bare}{'' if bare == directory else f', for {directory}'}: mount it; if it is gone "
+        f"for good, mount an empty one, or do without: qunfs up {where} --accept-loss"
+    )
+
+
+def require_present(cluster: Cluster, *directories: Path) -> None:
+    """Raise LocalError if the disk of one of the directories is missing."""
+    for directory in directories:
+        if why := why_missing(cluster, directory):
+            raise LocalError(why)
+
+
+def track_mount(directory: Path, accept_loss: bool) -> bool:
+    """Record where a directory's disk is mounted, and return whether the disk recorded earlier is missing.
+
+    ``accept_loss`` forgets a missing disk.
+    """
+    with suppress(OSError):  # The server's own directory may be read-only.
+        is_dangling = directory.is_symlink() and not directory.exists()
+        if accept_loss or not (is_dangling or _bare_mount_point(directory)):
+            _record(directory)
+    return _bare_mount_point(directory) is not None
+
+
+def _record(directory: Path) -> None:
+    marker, point, home = _marker(directory), _mount_point(directory), _real(directory.parent)
+    if home.is_relative_to(point):  # Without that disk, the server has no keys either.
+        marker.unlink(missing_ok=True)
+        return
+    name = bytes(point.relative_to(home) if point.is_relative_to(home) else point)  # The cluster may be moved.
+    if not marker.exists() or read_small(marker) != name:
+        with replacing(marker) as draft, creating(draft, 0o644) as file:
+            file.write(name)
+        sync_directory(home)
+
+
+def _bare_mount_point(directory: Path) -> Path | None:
+    """Return the recorded mount point, if the directory still lies there, but on the file system underneath."""
+    try:
+        name = os.fsdecode(read_small(_marker(directory)))
+    except OSError:
+        return None
+    point = _real(directory.parent) / name if name else _real(directory)
+    return point if _real(directory).is_relative_to(point) and _mount_point(directory) in point.parents else None
+
+
+def _mount_point(directory: Path) -> Path:
+    real = _real(directory)
+    # Behind a link only another device counts, because systemd's sandbox bind-mounts even a bare target.
+    if not directory.is_symlink() and is_mount_point(real):
+        return real
+    return next(filter(os.path.ismount, (real, *real.parents)))
+
+
+def _marker(directory: Path) -> Path:
+    return directory.with_name(f"{directory.name}.mounted")
+
+
+def _real(path: Path) -> Path:
+    return Path(os.path.realpath(path))
