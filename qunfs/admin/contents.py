@@ -24,7 +24,7 @@ from qunfs.health.replicas import as_suspect, of_blocks
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.evidence import Finding, Ground
 from qunfs.snapshots.catalog import Catalog
-from qunfs.upkeep import garbage_collection, job_progress, job_records, notices, scrubbing
+from qunfs.upkeep import _missing_blocks, garbage_collection, job_progress, job_records, notices, scrubbing
 from qunfs.upkeep.inventory import BlockInventory
 from qunfs.upkeep.mount_heartbeats import suspects_to_tell
 from qunfs.upkeep.reference_scan import ReferenceScan
@@ -144,8 +144,18 @@ async def carry_losses(old: Cluster, new: Cluster, client: str) -> None:
     sealed = replace(old, clients=(old.resize.seal, *old.clients), stamp=None)
     with move_on_if_stalled(_POST_S), suppress(QunfsError):
         async with open_registers(sealed, client=old.resize.seal.name) as registers:
-            last = await _last_scrub(registers)
+            last, missing = await _last_scrub(registers), await _missing_blocks.read(registers)
         await post_losses(new, client, {name: last.get(name, 0) for name in ("blocks", *_LOSSES)})
+        if missing.cause:
+            await _post_missing(new, client, missing.cause)
+
+
+async def _post_missing(cluster: Cluster, client: str, cause: str = _missing_blocks.LOAD) -> None:
+    """Record for gc and status that blocks have yet to arrive.  Raises LocalError."""
+    async with open_registers(cluster, client=client) as registers:
+        if await _missing_blocks.write(registers, cause):
+            return
+    raise LocalError("the replicas could not record that contents are missing: see qunfs status, and run this again")
 
 
 async def post_collected(cluster: Cluster, client: str, done: garbage_collection.GcResult) -> None:

@@ -31,6 +31,7 @@ from qunfs.protocol.replica.incarnation_numbering import UNKNOWN, count_of
 from qunfs.protocol.replica.replica_rebuild import WHOLE
 from qunfs.protocol.store.interface import StoreView
 from qunfs.protocol.store.versions import Genesis, VersionStore
+from qunfs.resize.objects import WITNESS
 from qunfs.scan.namespace_database import printable
 from qunfs.server import store as stores
 from qunfs.server.journal import JOURNAL_BYTES
@@ -42,6 +43,8 @@ _MEMORY_BYTES: Final = 2 << 30
 _EXPANSION_MAX: Final = 200
 """Maximum ratio of the bytes read to the size of the files.  Forged objects could all share one large state."""
 _CACHED_VERSIONS: Final = 1_000
+_RETIRED: Final = "it is from before a resize"
+_UNRELATED: Final = "it has no data of the present servers, and may be from before a resize"
 
 
 @dataclass(slots=True)
@@ -87,8 +90,12 @@ def salvage(
     genesis, report = genesis_rows(made.uid, made.gid, made.mode, made.time_ns), list[str]()
     with closing(Salvage(cluster.quorums, genesis)) as versions, NamespaceCopy(cluster.n) as copy:
         origins: list[tuple[Disk, Origin]] = []
+        sources: list[tuple[Path, str]] = []
         for place, directories in _places(cluster, copies):
             for directory in directories:
+                if _is_retired(cluster, directory):
+                    report.append(f"{directory} is not used: {_RETIRED}")
+                    continue
                 origin, fault = _read(directory, genesis, cluster.n, versions, len(origins), place is not None, show)
                 if origin is None:
                     report.append(f"{directory} is not used: {fault}")
@@ -97,8 +104,11 @@ def salvage(
                 assert owner is not None
                 place = owner if place is None else place
                 origins.append((Disk(owner, place, is_damaged=bool(fault)), origin))
-                report.append(f"{directory}, of server {owner}: {fault or 'read'}")
-        if not origins:
+                sources.append((directory, f"{directory}, of server {owner}: {fault or 'read'}"))
+        used, is_latest = _of_present_servers(cluster, versions, [disk for disk, _ in origins])
+        versions._retain(used, len(origins))
+        report += [line if i in used else f"{path} is not used: {_UNRELATED}" for i, (path, line) in enumerate(sources)]
+        if not (origins := [origins[i] for i in used]):
             where = f"{cluster.server_directory(0).parent} has no data that can be read"
             raise LocalError("; ".join([*report, f"{where}: name the servers' data directories with --data"]))
         chooser = versions.chooser(disks := dated(cluster.quorums, origins))
@@ -107,9 +117,38 @@ def salvage(
         set_aside, doubts = versions.fill(copy, chooser, show), versions.doubts(copy)
         if not chooser.is_complete:
             doubts.append("too few servers have current, undamaged data: updates may be missing; add more with --data")
+        if not is_latest:
+            doubts.append("a disk that is not used claims to be from a later resize: check that the others are current")
         written = trio.run(write_copy, copy, file, show, not doubts, cluster.key_fingerprint)
         written.set_aside = set_aside
         return written, report + doubts
+
+
+def _is_retired(cluster: Cluster, directory: Path) -> bool:
+    """Return whether a database lies in the folder of a server that was sealed for a resize that has ended."""
+    markers = [one for folder in directory.absolute().parents[:2] for one in folder.glob("sealed-for-*")]
+    numbers = [one.name.removeprefix("sealed-for-") for one in markers]
+    return any(number.isdecimal() and int(number) <= cluster.server_set for number in numbers)
+
+
+def _of_present_servers(cluster: Cluster, versions: Salvage, disks: Sequence[Disk]) -> tuple[list[int], bool]:
+    """Return the numbers of the disks that were filled by the last resize, and whether no other claims a later one.
+
+    A resize writes every object anew, so disks from before and after it share no version.  Its counter dates it.
+    """
+    if cluster.server_set == 1:
+        return list(range(len(disks))), True
+    dates = [versions._updated_us(disk, WITNESS) for disk in range(len(disks))]
+
+    def rank(group: set[int]) -> tuple[int, int]:
+        """Return the latest date that b+1 places confirm, and the latest that any claims."""
+        places = {dates[one]: [disks[other].place for other in group if dates[other] >= dates[one]] for one in group}
+        confirmed = [date for date, some in places.items() if cluster.quorums.exceeds_malevolent(mask_of(some))]
+        return max(confirmed, default=0), max(places)
+
+    resized = [group for group in versions._groups(len(disks)) if any(dates[one] for one in group)]
+    used = sorted(max(resized, key=rank, default=set()))
+    return used, any(dates[one] == max(dates) for one in used)
 
 
 def _places(cluster: Cluster, copies: Sequence[Path]) -> list[tuple[int | None, list[Path]]]:

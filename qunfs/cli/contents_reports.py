@@ -75,7 +75,7 @@ def tell_scrubbed(done: "ScrubResult") -> None:
         local = f"{counted(done.local_files, 'file')} with local contents and no copies"
         print(as_typed(f"{local}; to replicate them: qunfs contents push"))
     if done.resumed:
-        print(f"resumed an interrupted scrub, which had read {counted(done.resumed, 'block')}")
+        print(f"resumed an interrupted scrub, and skipped {counted(done.resumed, 'block')}; scrub again to read all")
 
 
 def tell_pushed(done: "PushResult", dry_run: bool) -> None:

@@ -38,6 +38,7 @@ def load(
 
     Exit codes: 0 loaded, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
+    from qunfs.admin.contents import _post_missing
     from qunfs.admin.session import run_as
     from qunfs.cluster import load as load_cluster
     from qunfs.cluster.credentials import superuser_of
@@ -55,7 +56,7 @@ def load(
 
             async def work(core: "QuClient", _: "MetadataService") -> Load:
                 loading = Load(core, cluster.n, on_progress, of, cluster.key_fingerprint, cluster.protocol)
-                await loading.run(source)
+                await loading.run(source, lambda: _post_missing(cluster, name))
                 return loading
 
             end = finished(run_as(cluster, name, wait, on_progress, work))

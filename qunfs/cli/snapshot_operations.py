@@ -64,8 +64,8 @@ def take(
     with working(1) as show:
 
         async def work(core: QuClient, _: MetadataService) -> SnapshotResult:
-            async with surveying(core, client, show) as survey, as_job(survey, client, schedule.JOB):
-                return await SnapshotCreator(survey).take(keep_s, label, still_s)
+            async with surveying(core, client, show) as survey, as_job(survey, client, schedule.JOB) as registers:
+                return await SnapshotCreator(survey, registers).take(keep_s, label, still_s)
 
         return finished(run_as(cluster, client, wait, show, work, View.START))
 

@@ -152,12 +152,12 @@ def _snapshot_if_due(cluster: Cluster, client: str, every_s: float) -> JobRecord
             return await catalog.snapshots(cluster.client(client).index)
 
     async def work(core: QuClient, _: MetadataService) -> SnapshotResult:
-        async with surveying(core, client, lambda _: None) as survey, as_job(survey, client, schedule.JOB):
+        async with surveying(core, client, lambda _: None) as survey, as_job(survey, client, schedule.JOB) as registers:
             if await schedule.has_never_had_files(core):
                 found = await Catalog(survey.holders, survey.seal).snapshots(known=own)
                 if not all(one.head.is_empty for one in found):
                     raise LocalError(f"{LOST_NAMESPACE}; {Code.NAMESPACE_LOST.remedy}")
-            return await SnapshotCreator(survey).take(keep_s)
+            return await SnapshotCreator(survey, registers).take(keep_s)
 
     own, began = trio.run(list_own), time.time()
     own = [one for one in own if one.claimed_ns <= began * 1e9 + SKEW_NS]
@@ -247,6 +247,8 @@ async def _scrub(survey: ReferenceScan, client: str, registers: Registers, quick
     done = await scrub_all(survey, quick=quick, registers=registers)
     await post_scrub(survey.holders.blocks, client, done, quick=quick, warn=log.warning)
     log.info("scrub: %s in %s; %d repaired", counted(done.files, "file"), counted(done.blocks, "block"), done.mended)
+    if done.resumed:
+        log.info("scrub: resumed an interrupted one, and skipped %s", counted(done.resumed, "block"))
     return done.undone()
 
 

@@ -6,7 +6,7 @@ or a part of a large one, in an update.
 """
 
 import os
-from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from hashlib import sha256
@@ -189,8 +189,11 @@ class Load:
         """Ids of objects that already exist in part at the replicas."""
         self.directories = self.files = self.names = self.replicated = 0
 
-    async def run(self, file: BinaryIO) -> TrailerLine:
-        """Load a dump from a file, and return its last line.  Raise LocalError on failure, naming any invalid line."""
+    async def run(self, file: BinaryIO, on_replicated: Callable[[], Awaitable[None]] | None = None) -> TrailerLine:
+        """Load a dump from a file, and return its last line.  Raise LocalError on failure, naming any invalid line.
+
+        If any file has replicated contents, ``on_replicated`` is called before the files become visible.
+        """
         digest, number, end = sha256(), 0, None
         async with trio.open_nursery() as nursery:
             self._send, receive = trio.open_memory_channel[_Batch](0)
@@ -212,6 +215,8 @@ class Load:
                     if batch.pieces:
                         await self._send.send(batch)
         assert self._open is not None
+        if self.replicated and on_replicated:
+            await on_replicated()
         await self._finish(self._open, alone=True)  # Write the root directory, now that all else is stored.
         return end
 

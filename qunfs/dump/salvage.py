@@ -23,6 +23,7 @@ from qunfs.protocol.model.errors import DataLost, ObjectBuried, QunfsError
 from qunfs.protocol.model.history import ZERO, parse_candidate_untrusted
 from qunfs.protocol.model.operation import FINAL_KEY, TYPE_KEY
 from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.protocol.replica import duplicate_requests
 from qunfs.protocol.store.interface import StoreView, compare, patched
 from qunfs.protocol.store.versions import Genesis
 from qunfs.scan.namespace_database import ReadState, signed
@@ -92,6 +93,34 @@ class Salvage:
             self._db.execute("REPLACE INTO offer VALUES (?, ?, ?, ?, ?, ?)", (obj, disk, offer[0], digest, *offer[1:]))
         elif not self._db.execute("SELECT 1 FROM offer WHERE obj = ? AND digest = ?", (obj, digest)).fetchall():
             self._db.executemany("REPLACE INTO row VALUES (?, ?, ?, ?)", [(obj, digest, *row) for row in rows])
+
+    def _groups(self, count: int) -> list[set[int]]:
+        """Partition ``count`` disks so that those with a version in common are in one group."""
+        groups = [{disk} for disk in range(count)]
+        query = "SELECT DISTINCT group_concat(disk) FROM offer WHERE record != ? GROUP BY obj, record"
+        for (text,) in self._db.execute(query, (ZERO.wire,)):
+            holders = set(map(int, text.split(",")))
+            joined = holders.union(*(group for group in groups if group & holders))
+            groups = [joined, *(group for group in groups if not group & holders)]
+        return groups
+
+    def _updated_us(self, disk: int, obj: int) -> int:
+        """Return the latest time in an object's duplicate cache on a disk, or 0 if the disk lacks the object."""
+        query = "SELECT key, value FROM offer JOIN row USING (obj, digest) WHERE obj = ? AND disk = ?"
+        latest = 0
+        for key, value in self._db.execute(query, (signed(obj), disk)):
+            with suppress(struct.error):
+                if key.startswith(duplicate_requests.ENTRIES):
+                    latest = max(latest, duplicate_requests._stamp_of(value))
+                elif key.startswith(duplicate_requests.HORIZONS):
+                    latest = max(latest, *duplicate_requests._STAMP.unpack(value))
+        return latest
+
+    def _retain(self, disks: Sequence[int], count: int) -> None:
+        """Keep only some of ``count`` disks, given in rising order, and number them from 0."""
+        self._db.executemany("DELETE FROM offer WHERE disk = ?", [(one,) for one in range(count) if one not in disks])
+        moves = [(new, old) for new, old in enumerate(disks) if new != old]
+        self._db.executemany("UPDATE offer SET disk = ? WHERE disk = ?", moves)
 
     def chooser(self, disks: Sequence[Disk]) -> VersionChooser:
         """Return the chooser among the recorded versions.  ``disks`` is indexed by the numbers given to ``take``."""

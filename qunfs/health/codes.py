@@ -81,6 +81,11 @@ class Code(Enum):
     SNAPSHOTS_HOLD_SPACE = WARNING, NONE, "the servers' operators can free it: qunfs snapshot drop DIR --before TIME"
     SNAPSHOTS_HOLD_QUOTA = WARNING, NONE, "raise it with qunfs client quota, or: qunfs snapshot drop DIR --before TIME"
     CLIENT_GROWING = WARNING, NONE, "have it remove files, or change its allowance with qunfs client quota"
+    CONTENTS_NOT_FETCHED = (
+        WARNING,
+        NONE,
+        "keep the old cluster and remove no files until you have run: qunfs contents scrub DIR --quick --from OLD",
+    )
     FILES_UNREADABLE = (
         WARNING,
         NONE,

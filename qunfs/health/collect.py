@@ -28,7 +28,15 @@ from qunfs.protocol.model.protocol_numbers import RESIZING
 from qunfs.snapshots.catalog import SKEW_NS, CatalogEntry, SnapshotHeader, parse_head_untrusted
 from qunfs.snapshots.schedule import JOB as SNAPSHOT
 from qunfs.snapshots.schedule import has_never_had_files
-from qunfs.upkeep import garbage_collection, job_progress, job_records, mount_heartbeats, notices, scrubbing
+from qunfs.upkeep import (
+    _missing_blocks,
+    garbage_collection,
+    job_progress,
+    job_records,
+    mount_heartbeats,
+    notices,
+    scrubbing,
+)
 from qunfs.upkeep.schedule import JOBS, jobs_on
 
 
@@ -204,6 +212,7 @@ async def _read_records(cluster: Cluster, client: str, seconds: float, found: Pu
         with move_on_if_stalled(seconds), suppress(QunfsError):
             if scrub := await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0}):
                 found.scrub = {**scrub, "suspects": mount_heartbeats.suspects_in(scrub, cluster.n)}
+            found._awaits_contents = (await _missing_blocks.read(registers)).cause == _missing_blocks.LOAD
             found.gc = await notices.read(registers, garbage_collection.REGISTER, garbage_collection.NOTICE) or None
             for job in jobs_on(cluster):
                 if (record := await job_records.read(registers, job)) and record.at:

@@ -299,6 +299,8 @@ def _of_quotas(view: ClusterView) -> Iterator[Problem]:
 def _of_scrub(view: ClusterView) -> Iterator[Problem]:
     if view.has_client_keys and not view.records.is_complete:
         yield Problem(Code.SCRUB_UNKNOWN, None, "the outcome of the last scrub could not be read or verified")
+    if view.records._awaits_contents:
+        yield Problem(Code.CONTENTS_NOT_FETCHED, None, "a dump was loaded, and no scrub has found all its contents")
     for code, key, noun, text in (
         (Code.FILES_UNREADABLE, "lost_files", "file", "that cannot be read in full"),
         (Code.SNAPSHOTS_DAMAGED, "damaged_snapshots", "snapshot", "that cannot be read in full"),

@@ -53,6 +53,8 @@ class PublishedRecords:
     has_all_mounts: bool = False
     running: dict[str, Notice] = field(default_factory=dict)
     """The progress of each running job."""
+    _awaits_contents: bool = False
+    """True if a dump was loaded, and no scrub has found all of its blocks since."""
 
 
 @dataclass

@@ -23,6 +23,7 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.snapshots.catalog import Catalog, Snapshot
 from qunfs.snapshots.pinning import SnapshotPinner, pin_margin_s
 from qunfs.snapshots.table import ID_BYTES, parse_node_untrusted
+from qunfs.upkeep import _missing_blocks
 from qunfs.upkeep.job_progress import ScrubPosition, save_undecryptable, undecryptable
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.scrubbing import Scrub, ScrubResult
@@ -56,6 +57,7 @@ async def scrub_all(
         await position.load()
     keeper, scrub = SnapshotPinner(survey.holders), Scrub(survey, quick=quick, dry_run=dry_run)
     scrub.always_read = await undecryptable(registers) if registers else ()
+    missing = await _missing_blocks.read(registers) if registers and not dry_run else None
     await keeper.begin()
     with closing(_SnapshotScrubber(survey, scrub, keeper, dry_run)) as snapshots:
         try:
@@ -72,9 +74,25 @@ async def scrub_all(
         if server not in done.troubles() and keeper.conditions[server].losses:
             await survey.holders.blocks.scrubbed(server, keeper.conditions[server].now_ns)
 
-    if not (dry_run or done.short or done.unpinned):
+    has_losses = any(one.losses for one in keeper.conditions.values())
+    is_recorded = not (registers and missing) or await _record_missing(registers, missing, done, has_losses)
+    if is_recorded and not (dry_run or done.short or done.unpinned):
         await survey.holders.each(report_scrubbed, allowed_s=1.0)
     return done
+
+
+async def _record_missing(
+    registers: Registers, before: _missing_blocks.Record, done: ScrubResult, has_losses: bool
+) -> bool:
+    """Update the record of missing blocks after a scrub, and return whether the servers may forget their losses."""
+    was_loaded = before.cause == _missing_blocks.LOAD
+    if not (done.lost or done.damaged_snapshots):
+        if before.cause and before == await _missing_blocks.read(registers):  # A newer one may be of other blocks.
+            await _missing_blocks.write(registers, "")
+    elif has_losses or was_loaded:
+        cause = _missing_blocks.LOAD if was_loaded and done.lost else _missing_blocks.LOSS
+        return await _missing_blocks.write(registers, cause)
+    return True
 
 
 async def scrub_snapshots(survey: ReferenceScan) -> ScrubResult:

@@ -9,7 +9,7 @@ nor pinned again if an earlier snapshot of this mirror has pinned it until the n
 import sqlite3
 import time
 from collections.abc import Iterable
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from typing import Final, NamedTuple
@@ -20,6 +20,8 @@ from qunfs.blocks import placing
 from qunfs.blocks.messages import NAMES_MAX, Usage
 from qunfs.blocks.names import name_of
 from qunfs.cluster import Cluster
+from qunfs.driver.registers import Registers
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.dump.consistent_read import ConsistentReader
 from qunfs.dump.copy import NamespaceCopy
 from qunfs.dump.reading import MetadataWalk
@@ -28,13 +30,14 @@ from qunfs.dump.writing import DumpStats, LineGenerator
 from qunfs.mirror.cache import cached_mirror
 from qunfs.mirror.namespace import Mirror
 from qunfs.objects.state import ROOT_ROW
-from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.protocol_numbers import MIRRORS
 from qunfs.scan.throttle import Throttle
 from qunfs.snapshots.catalog import FORMAT, Catalog, Snapshot, SnapshotHeader
 from qunfs.snapshots.pinning import SnapshotPinner, pin_margin_s
 from qunfs.snapshots.rows import RowSorter
 from qunfs.snapshots.table import ID_BYTES, Row, TableBuilder
+from qunfs.upkeep import _missing_blocks, notices, scrubbing
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.scrubbing import Scrub
 from qunfs.upkeep.server_group import left_out_lines
@@ -47,6 +50,7 @@ HOW_TO_FREE: Final = (
 _UNSTORED_BYTES_MAX: Final = 4 << 20
 _SIZE_MAX: Final = (1 << 63) - 1
 _SHOWN_MAX: Final = 20
+_REGISTERS_S: Final = 15.0
 _PAUSE_RATIO: Final = 1.0
 """Ratio of pause time to working time while walking the tree."""
 _MOMENT_S: Final = 60.0
@@ -92,10 +96,10 @@ def why_inconsistent(cluster: Cluster) -> str:
 
 
 class SnapshotCreator:
-    """A single-use object that takes one snapshot."""
+    """A single-use object that takes one snapshot.  From ``registers`` it learns of the losses that scrubs found."""
 
-    def __init__(self, survey: ReferenceScan) -> None:
-        self._survey, self._holders = survey, survey.holders
+    def __init__(self, survey: ReferenceScan, registers: Registers | None = None) -> None:
+        self._survey, self._holders, self._registers = survey, survey.holders, registers
         self._keeper, self._scrub = SnapshotPinner(survey.holders), Scrub(survey, quick=True)
         self._unstored: dict[bytes, bytes] = {}
         self._unstored_bytes = self._new_bytes = self._stored_rows = self._margin_ns = 0
@@ -160,7 +164,7 @@ class SnapshotCreator:
         builder, until_ns, conditions = TableBuilder(self._seal), self._until_ns(), self._keeper.conditions
         drops = sha256(repr(sorted((server, one.dropped) for server, one in conditions.items())).encode()).digest()
         listed = {one.name for one in await Catalog(self._holders, self._survey.seal).listings()}
-        if any(one.losses for one in conditions.values()):
+        if any(one.losses for one in conditions.values()) or await self._is_loss_recorded():
             listed.clear()
         reused: dict[bytes, _ReusableLeaf] = {}
         for start, stop, memo in mirror.spans():
@@ -179,6 +183,16 @@ class SnapshotCreator:
         mirror.set_spans([(key, msgpack.packb(leaf)) for key, leaf in leaves])
         mirror.touch([obj.to_bytes(ID_BYTES) + ROOT_ROW for obj in self._survey.inventory.hurt(-1)])
         return taken
+
+    async def _is_loss_recorded(self) -> bool:
+        """Return whether a scrub may have found blocks to be lost.  The servers then no longer report them."""
+        if self._registers is None:
+            return False
+        with move_on_if_stalled(_REGISTERS_S), suppress(QunfsError):
+            last = await notices.read(self._registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0})
+            if last is None or (last and not last["lost_files"] and not last["damaged_snapshots"]):
+                return bool((await _missing_blocks.read(self._registers)).cause)
+        return True
 
     async def _store_copy(self, copy: NamespaceCopy, moment: bool, set_aside: int) -> SnapshotResult:
         """Store a copy of the namespace as a valid tree, correcting names and link counts that disagree."""

@@ -17,10 +17,12 @@ from typing import Final
 
 from qunfs.block_server.log import footprint
 from qunfs.blocks.messages import Listed
+from qunfs.driver.registers import open_registers
 from qunfs.fsck.findings import FINDINGS_MAX
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.protocol_numbers import VOLUME_CHARGES
+from qunfs.upkeep import _missing_blocks
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.server_group import left_out_lines
 
@@ -77,22 +79,42 @@ async def collect(survey: ReferenceScan, grace_ns: int, dry_run: bool = False) -
     await holders.each(sweep.read_clock)
     holders.require_enough()
     await survey.find_blocks(settle=not dry_run)
-    _require_that_no_node_returns(survey)
+    if survey.lacks_nodes:
+        await _require_that_no_node_returns(survey)
     await holders.each(sweep.run)
     damaged = len(inventory.hurt(FINDINGS_MAX))
     return GcResult(inventory.count("root"), inventory.blocks(), damaged, sweep.swept, holders.left_out, survey.litter)
 
 
-def _require_that_no_node_returns(survey: ReferenceScan) -> None:
-    """Raise LocalError if a node of a file's hash tree is missing and some block servers have missed a step.
+async def _require_that_no_node_returns(survey: ReferenceScan) -> None:
+    """Raise LocalError if a missing node of a file's hash tree may still arrive.  Its children look like garbage."""
+    holders = survey.holders
+    if not (cause := await _cause_of_missing_blocks(survey)):
+        await survey.read_trees()  # A scrub may have fetched the node and cleared the record since the scan.
+    if holders.left_out:
+        why = f"block servers are left out ({holders.reasons()}): bring them back"
+    elif cause == _missing_blocks.LOAD:
+        why = "a dump was loaded: fetch its blocks (qunfs contents scrub DIR --quick --from OLD)"
+    elif cause:
+        why = "block servers have lost blocks: bring those back"
+    else:
+        return
+    raise LocalError(
+        f"a file lacks a list of blocks, and {why}, "
+        "or remove the files that this names: qunfs contents scrub --quick --dry-run"
+    )
 
-    Such a server may have the last copy of the node, in which case the file can still be saved.
-    """
-    if survey.lacks_nodes and survey.holders.left_out:
-        raise LocalError(
-            f"a file lacks a list of blocks, and block servers are left out ({survey.holders.reasons()}): "
-            "bring them back, or remove the files that this names: qunfs contents scrub --quick --dry-run"
-        )
+
+async def _cause_of_missing_blocks(survey: ReferenceScan) -> str:
+    """Return why real blocks are missing, or an empty string if none is known to be."""
+    losses = []
+
+    async def ask(server: int) -> None:
+        losses.append((await survey.holders.blocks.condition(server)).losses)
+
+    await survey.holders.each(ask)  # Ask them first, because a scrub writes the record before it clears their losses.
+    async with open_registers(survey.core.cluster, client=survey.core.principal.name) as registers:
+        return (await _missing_blocks.read(registers)).cause or (_missing_blocks.LOSS if any(losses) else "")
 
 
 def require_right_clock(now_ns: int) -> None:

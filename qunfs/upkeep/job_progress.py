@@ -6,7 +6,7 @@ Every client can read these registers, so they hold no file names and no whole b
 import time
 from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 import trio
@@ -51,21 +51,25 @@ class ScrubPosition:
     paused_s: int = 0
     unread: frozenset[int] = frozenset()
     """The servers that the interrupted scrub had left out, whose copies are still to be read."""
+    _began_ns: int = field(default_factory=time.time_ns)
+    """When the scrub first began.  It has not seen the files that have changed since."""
 
     async def load(self) -> None:
         """Adopt the position of an unfinished scrub, if there is a valid one."""
         with move_on_if_stalled(_WAIT_S), suppress(QunfsError, ValueError):
-            shape = {"prefix": str, "paused_s": int, "unread": str}
-            if saved := await _read(self.registers, _POSITION, shape, unread=""):
+            shape = {"prefix": str, "paused_s": int, "unread": str, "began_ns": int}
+            if saved := await _read(self.registers, _POSITION, shape, unread="", began_ns=0):
                 paused_s = saved["paused_s"] + max(0, int(time.time()) - saved["at"])
                 if saved["prefix"] and paused_s < _PAUSED_MAX_S:
                     self.unread = frozenset(map(int, saved["unread"].split()))
                     self.prefix, self.paused_s = bytes.fromhex(saved["prefix"]), paused_s
+                    self._began_ns = saved["began_ns"] or saved["at"] * 10**9  # Earlier releases did not save it.
 
     async def save(self, name: bytes, left_out: Collection[int] = ()) -> None:
         """Publish that the scrub has reached a block.  An empty name makes the next scrub start from the beginning."""
         unread = " ".join(map(str, sorted(left_out)))
-        await _post(self.registers, _POSITION, prefix=name[:_PREFIX_BYTES].hex(), paused_s=self.paused_s, unread=unread)
+        fields = {"paused_s": self.paused_s, "unread": unread, "began_ns": self._began_ns}
+        await _post(self.registers, _POSITION, prefix=name[:_PREFIX_BYTES].hex(), **fields)
 
 
 async def undecryptable(registers: Registers) -> tuple[str, ...]:

@@ -62,6 +62,8 @@ class ReferenceScan:
     duty_percent: int = 100
     """Share of the time in which the job works.  For the remainder, it leaves the servers to other clients."""
     _rested_at: float = field(default_factory=time.monotonic)
+    _changed_since_ns: int | None = None
+    """If set, the inventory records which blocks belong to files that have changed since this time."""
 
     async def rest(self) -> None:
         """Pause after a step of work, for as long as ``duty_percent`` requires."""
@@ -186,6 +188,8 @@ class ReferenceScan:
         self._has_seen_loss |= bool(attributes.loss)
         if root:
             self.inventory.take_root(obj, root, attributes.extension.volume)
+            if self._changed_since_ns is not None and attributes.ctime >= self._changed_since_ns:
+                self.inventory._take_changed([tree.split(root)[1]])
         elif attributes.store != REPLICATED and attributes.store and attributes.size:
             self.inventory.take_local(obj)
 

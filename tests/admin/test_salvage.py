@@ -1,5 +1,6 @@
 """``qunfs dump --salvage`` on data directories that are written here, without running servers."""
 
+import io
 import json
 import os
 import shutil
@@ -7,6 +8,7 @@ import signal
 import struct
 import subprocess
 from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 
@@ -25,6 +27,8 @@ from qunfs.objects.ids import ROOT
 from qunfs.objects.state import pack_entry, unpack_entry
 from qunfs.protocol.model.history import Candidate
 from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.replica import duplicate_requests
+from qunfs.resize.objects import WITNESS
 from qunfs.server.store import ReplicaStore, open_store, set_aside
 from tests.support.commands import here
 from tests.support.damage import CheckedNamespace, bench_on
@@ -278,6 +282,51 @@ def test_another_clusters_data_is_not_used(ruin: Ruin) -> None:
     ruin.salvage(code=1)
     ruin.write(range(3))
     assert ruin.salvage(code=4) == ruin.lines
+
+
+def write_set(ruin: Ruin, number: int, servers: Iterable[int], is_dated: bool = True) -> list[Path]:
+    """Write disks of a set of servers.  Those of earlier sets have later versions, in which the root is empty."""
+    ruin.cluster = replace(ruin.cluster, server_set=number)
+    ruin.write(servers, without=ruin.rows)
+    rows = dict(ruin.rows)
+    if number < 3:
+        rows[ROOT] = {key: value for key, value in rows[ROOT].items() if not key.startswith(b"e")}
+    if number > 1 and is_dated:
+        rows[WITNESS] = {duplicate_requests.ENTRIES: duplicate_requests._entry(1, number, False, b"")}
+    for server in servers:
+        store = ruin.open(server)
+        for obj, some in rows.items():
+            update(store, obj, method_at(9 - number, obj), some)
+        store.close()
+    return [ruin.data(server) for server in servers]
+
+
+def salvage_of_set(ruin: Ruin, copies: list[Path]) -> tuple[list[bytes], list[Path], bool]:
+    """Return the lines of the tree, the unused directories, and whether the dump claims to lack nothing."""
+    stats, report = reading.salvage(ruin.cluster, copies, file := io.BytesIO(), lambda _: None)
+    unused = [Path(line.partition(" is not used: ")[0]) for line in report if " is not used: " in line]
+    return file.getvalue().splitlines()[1:-1], unused, stats.moment
+
+
+def test_disks_from_before_a_resize_are_left_out(ruin: Ruin) -> None:
+    retired = write_set(ruin, 1, (4, 5)) + write_set(ruin, 2, (3, 4, 5))
+    write_set(ruin, 3, range(3))
+    (late,) = write_set(ruin, 3, [3], is_dated=False)  # This server was down during the resize.
+    assert salvage_of_set(ruin, [*retired, late.rename(ruin.file)]) == (ruin.lines, retired, True)
+
+
+def test_one_disk_cannot_claim_a_later_resize(ruin: Ruin) -> None:
+    forged = write_set(ruin, 4, [5])
+    write_set(ruin, 3, range(4))
+    assert salvage_of_set(ruin, forged) == (ruin.lines, forged, False)
+
+
+def test_sealed_disks_do_not_outvote_the_only_current_one(ruin: Ruin) -> None:
+    retired = write_set(ruin, 2, (4, 5))
+    for data in retired:
+        data.with_name("sealed-for-3").touch()
+    write_set(ruin, 3, [0])[0].with_name("sealed-for-4").touch()  # This resize has not ended.
+    assert salvage_of_set(ruin, retired) == (ruin.lines, retired, False)
 
 
 def test_sigterm_leaves_no_file(ruin: Ruin, monkeypatch: pytest.MonkeyPatch) -> None:

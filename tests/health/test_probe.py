@@ -9,6 +9,8 @@ import trio
 from qunfs import cluster
 from qunfs.driver.timeouts import LinkMonitor
 from qunfs.health import probe
+from qunfs.health.view import ProbeResult
+from qunfs.protocol.model.errors import LocalError
 
 FAR_S = 3
 """The delay of a server that is still in its handshake when the probe begins."""
@@ -42,3 +44,12 @@ async def test_a_block_server_is_late_only_in_comparison(
     made = cluster.create(tmp_path / "c", b=1)
     assert list(await probe.probe_blocks(made, made.client(), 5)) == failed
     assert trio.current_time() == seconds
+
+
+@pytest.mark.parametrize("text", [None, "0" * 64], ids=["missing", "wrong"])
+async def test_the_probe_needs_the_contents_key(tmp_path, text):
+    made = cluster.create(tmp_path / "c", b=0, contents="replicated")
+    key = made.client_directory("client-1") / "contents.key"
+    key.write_text(text) if text else key.unlink()
+    with pytest.raises(LocalError, match=key.name):
+        await probe.run_probe(made, made.client(), 0.1, ProbeResult())

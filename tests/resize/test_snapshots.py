@@ -6,6 +6,7 @@ import signal
 import pytest
 import trio
 
+from qunfs.admin import contents
 from qunfs.admin.resize import ResizeRun
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks.names import name_of
@@ -84,8 +85,9 @@ def test_lost_files_that_fsck_has_found_are_still_known_afterwards(options):
         site.do(User.empty_server, 0)
         site.json("fsck", code=4)
         assert "FILES_UNREADABLE" in problems()
+        trio.run(contents._post_missing, site.cluster, "client-1")
         resize(0, *options)
-        assert "FILES_UNREADABLE" in problems()
+        assert {"FILES_UNREADABLE", "CONTENTS_NOT_FETCHED"} <= set(problems())
         assert upkeep_run.look(site.cluster, "client-1", "scrub").failures == 1, "a scrub is due at once"
 
 

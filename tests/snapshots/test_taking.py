@@ -13,6 +13,7 @@ import pytest
 
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
+from qunfs.driver.registers import open_registers
 from qunfs.dump.copy import ASIDE
 from qunfs.dump.taking import Dump
 from qunfs.mirror.cache import cached_mirror, mirror_path
@@ -26,6 +27,7 @@ from qunfs.snapshots import table, taking
 from qunfs.snapshots.catalog import Snapshot
 from qunfs.snapshots.pinning import SnapshotPinner
 from qunfs.snapshots.tree_diff import follow
+from qunfs.upkeep import _missing_blocks, notices, scrubbing
 from tests.support.clusters import temporary_replicas
 from tests.support.dumps import quiet
 from tests.support.intruder import DAY_S, UPKEEP, Servers
@@ -178,6 +180,18 @@ async def test_earlier_pins_are_not_relied_on_after(
     else:
         pins._db.execute("DELETE FROM catalog")
     scene.require_pins(await scene.snapshot(2))
+
+
+@pytest.mark.parametrize("found", ["nothing", "lost_files", "damaged_snapshots", "unpublished"])
+async def test_nothing_is_reused_after_a_scrub_has_found_a_loss(scene: MirroredTree, found: str) -> None:
+    await scene.snapshot(30)
+    scene.pinned = set()
+    async with scene.user() as user, open_registers(scene.cluster, client=UPKEEP) as registers:
+        clean = {name: kind() for name, kind in scrubbing.NOTICE.items()}
+        await notices.post(registers, scrubbing.REGISTER, UPKEEP, clean | {found: 1})
+        await _missing_blocks.write(registers, _missing_blocks.LOSS if found == "unpublished" else "")
+        await taking.SnapshotCreator(user.survey, registers).take(2 * DAY_S)
+    assert scene.pinned.issuperset(scene.contents) == (found != "nothing")
 
 
 async def test_each_snapshot_reports_the_files_with_lost_blocks(scene: MirroredTree) -> None:

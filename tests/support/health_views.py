@@ -66,6 +66,7 @@ CASES = {
         "records": PublishedRecords(True, gc={"bytes": 9 << 30}),
     },
     "CLIENT_GROWING": {"replicas": everywhere(growth=[(1, 3, 4, 3)])},
+    "CONTENTS_NOT_FETCHED": {"records": PublishedRecords(True, _awaits_contents=True)},
     "FILES_UNREADABLE": {"records": PublishedRecords(True, {"lost_files": 3})},
     "SNAPSHOTS_DAMAGED": {"records": PublishedRecords(True, {"damaged_snapshots": 1})},
     "COPIES_MISSING": {"records": PublishedRecords(True, {"short": 1})},

@@ -10,7 +10,7 @@ from qunfs.dump.lines import InvalidLine, pack_line, parse_line
 from qunfs.nfs.calls import fattr3_of
 from qunfs.nfs.types import nfsstat3
 from qunfs.nfsd.structures import pack_fattr
-from qunfs.upkeep import job_progress, mount_heartbeats
+from qunfs.upkeep import _missing_blocks, job_progress, mount_heartbeats
 from tests.support.upkeep_cluster import UpkeepCluster
 
 LINE = (
@@ -25,6 +25,7 @@ NOTICES = {
     b'"mountpoint": "/m", "version": "0.1", "file_version": 1, "open_files": 2, "waiting": "", "suspects": []}',
 }
 PROGRESS = {
+    b"contents/missing": b'{"client": "client-1", "at": 9, "cause": "load"}',
     b"upkeep/gc-progress": b'{"client": "client-1", "at": 9, "step": "copies checked", "done": 3, "total": 8}',
     b"upkeep/scrub-position": b'{"client": "client-1", "at": 9, "prefix": "80ff0001", "paused_s": 60, "unread": "2 5"}',
     b"upkeep/scrub-undecryptable": b'{"client": "client-1", "at": 9, "prefixes": "0a1b2c3d ff000000"}',
@@ -78,6 +79,8 @@ def test_progress_of_jobs(shared: UpkeepCluster, monkeypatch: pytest.MonkeyPatch
             await (position := job_progress.ScrubPosition(registers)).load()
             assert (position.prefix, position.paused_s, position.unread) == (b"\x80\xff\x00\x01", 61, {2, 5})
             assert await job_progress.undecryptable(registers) == ("0a1b2c3d", "ff000000")
+            assert await _missing_blocks.read(registers) == (_missing_blocks.LOAD, 9)
+            await _missing_blocks.write(registers, "")
             running = await job_progress.running(registers, "gc")
             assert (running["step"], running["done"], running["total"]) == ("copies checked", 3, 8)
 

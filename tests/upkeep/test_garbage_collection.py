@@ -134,6 +134,7 @@ def test_a_malevolent_clients_files_neither_stop_it_nor_hurt_others(house: Upkee
             await user.commit(name, ContentsVersion(root, 1))
         await user.store(b"garbage")
 
+    house.json("contents scrub", "--quick")  # Forget the losses of earlier tests.
     house.do(mischief)
     assert total(house.collect_at_once(), "deleted") >= 3
     assert house.do(User.read, b"honest") == DATA

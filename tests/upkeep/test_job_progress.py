@@ -21,7 +21,7 @@ from qunfs.snapshots.taking import SnapshotCreator
 from qunfs.upkeep import job_progress, job_records, notices, reference_scan, scrubbing
 from qunfs.upkeep.schedule import JobRecord
 from tests.support.clusters import temporary_replicas
-from tests.support.upkeep_cluster import DAY, UpkeepCluster, User, record_of, total
+from tests.support.upkeep_cluster import DATA, DAY, UpkeepCluster, User, record_of, total
 
 pytestmark = pytest.mark.full
 
@@ -60,7 +60,8 @@ def with_registers(house, work):
 
 
 def put_position(house, prefix, **more):
-    with_registers(house, lambda r: notices.post(r, POSITION, "client-1", {"prefix": prefix, "paused_s": 0, **more}))
+    fields = {"prefix": prefix, "paused_s": 0, "began_ns": time.time_ns(), **more}
+    with_registers(house, lambda r: notices.post(r, POSITION, "client-1", fields))
 
 
 async def delete(user, name, servers):
@@ -108,6 +109,14 @@ def test_another_client_resumes_and_reports_earlier_losses(house, names, reads):
     done = house.json("contents scrub", "--client", "client-2", code=4)
     assert (done["resumed"], len(done["lost"]), sorted(reads)) == (7, 1, [names[0], *names[7:]])
     assert house.json("contents scrub", code=4)["resumed"] == 0
+
+
+def test_a_resumed_scrub_reads_the_files_that_have_changed(house, names, reads):
+    scrub_until(house, names[-1])
+    house.do(User.write, b"new", DATA)
+    reads.clear()
+    assert house.json("contents scrub")["resumed"] == 11
+    assert len(reads.keys() - names) == 4
 
 
 def test_a_stale_or_forged_position_is_ignored(house, names, monkeypatch):

@@ -58,3 +58,18 @@ def damaged_mirrors_are_used() -> None:
     """A flipped bit gets into all later snapshots."""
     assert cache.file_digest
     cache.file_digest = lambda *_: sha256()
+
+
+@mutant(
+    "nothing is reused after a scrub has found a loss",
+    TAKING,
+    f"{TEST}nothing_is_reused_after_a_scrub_has_found_a_loss[damaged_snapshots]",
+    quick=False,
+)
+def lost_leaves_are_reused() -> None:
+    """A new snapshot cannot be read."""
+
+    async def never(_) -> bool:
+        return False
+
+    wrap(SnapshotCreator._is_loss_recorded, lambda _, taker: never(taker))

@@ -1,7 +1,11 @@
 """Broken collectors and pushes.  Their killers need a cluster, so none is quick."""
 
+from qunfs.admin import contents
 from qunfs.blocks.client import BlockClient
+from qunfs.cluster import Cluster
+from qunfs.health import probe
 from qunfs.scan.object_lists import Census
+from qunfs.snapshots import scrubbing
 from qunfs.upkeep import garbage_collection, pushing, server_group
 from qunfs.upkeep.inventory import BlockInventory
 from qunfs.upkeep.reference_scan import ReferenceScan
@@ -12,6 +16,9 @@ from tests.mutants.patching import replace, returns, wrap
 WHERE = "docs/internals/blocks.md, why nothing in use is deleted"
 GC = "tests/upkeep/test_garbage_collection.py"
 FAULTS = "tests/upkeep/test_faults.py"
+MISSING = "tests/upkeep/test_missing_blocks.py::test_"
+SCRUBS = "docs/internals/blocks.md, scrubs"
+LOADED = f"{MISSING}a_loaded_cluster_keeps_its_blocks_and_warns_until_all_are_there"
 PUSH = "tests/upkeep/test_pushing.py"
 
 
@@ -85,7 +92,7 @@ def upkeep_does_with_few_servers() -> None:
 @mutant("a node may come back", WHERE, f"{FAULTS}::test_a_node_that_comes_back_finds_its_blocks", quick=False)
 def gc_gives_nodes_up() -> None:
     """An outage becomes a loss."""
-    returns(garbage_collection._require_that_no_node_returns, None)
+    replace(garbage_collection._require_that_no_node_returns, _nothing)
 
 
 @mutant("not during a load", WHERE, f"{FAULTS}::test_nothing_goes_during_a_load", quick=False)
@@ -112,3 +119,60 @@ def gc_overlooks_a_push() -> None:
 def pushes_have_no_anchor() -> None:
     """The beginning of a file is collected before its end is stored."""
     replace(pushing._AnchorFile.hold, _nothing)
+
+
+@mutant("a lost node may come back", WHERE, f"{MISSING}blocks_wait_for_a_lost_index_block", quick=False)
+def gc_ignores_losses() -> None:
+    """Blocks go while the rest of their disk is still being copied."""
+    replace(garbage_collection._cause_of_missing_blocks, _nothing)
+
+
+@mutant("a scrub records what stays lost", WHERE, f"{MISSING}blocks_wait_for_a_lost_index_block", quick=False)
+def scrubs_forget_losses() -> None:
+    """A scrub that repairs nothing lets gc delete the rest of a file."""
+    wrap(scrubbing._record_missing, lambda real, registers, before, done, _: real(registers, before, done, False))
+
+
+@mutant("a load records that blocks are missing", WHERE, LOADED, quick=False)
+def loads_record_nothing() -> None:
+    """A cluster without contents is healthy, and collects those that arrive."""
+    replace(contents._post_missing, _nothing)
+
+
+@mutant("nodes are read again", WHERE, f"{MISSING}an_index_block_that_arrives_behind_the_scan_counts", quick=False)
+def gc_overlooks_the_end_of_a_copy() -> None:
+    """Blocks go whose index block has just arrived."""
+    wrap(ReferenceScan.read_trees, lambda real, survey: _nothing() if survey.lacks_nodes else real(survey))
+
+
+@mutant(
+    "a resumed scrub reads changed files",
+    SCRUBS,
+    "tests/upkeep/test_job_progress.py::test_a_resumed_scrub_reads_the_files_that_have_changed",
+    quick=False,
+)
+def resumed_scrubs_skip_new_files() -> None:
+    """A scrub vouches for blocks that none has read."""
+    returns(BlockInventory._is_changed, False)
+
+
+@mutant(
+    "the check needs the contents key",
+    "docs/reference/security.md, replicated contents",
+    "tests/health/test_probe.py::test_the_probe_needs_the_contents_key[wrong]",
+    quick=False,
+)
+def checks_need_no_contents_key() -> None:
+    """A machine that can read no file is healthy."""
+    returns(Cluster.contents_key, bytes(32), inside=probe.run_probe)
+
+
+@mutant(
+    "a resize carries the record of missing blocks",
+    WHERE,
+    "tests/resize/test_snapshots.py::test_lost_files_that_fsck_has_found_are_still_known_afterwards[options1]",
+    quick=False,
+)
+def resizes_forget_missing_blocks() -> None:
+    """The new servers collect the blocks of an unfinished copy."""
+    replace(contents._post_missing, _nothing, inside=contents.carry_losses)

@@ -102,3 +102,15 @@ def salvage_removes_named_files() -> None:
 def salvage_always_needs_two_disks() -> None:
     """Two disks give back only what both have."""
     replace(VersionChooser._is_credible, VersionChooser.is_agreed)
+
+
+@mutant("only disks of the last resize count", DISKS, f"{COMMAND}disks_from_before_a_resize_are_left_out")
+def salvage_mixes_server_sets() -> None:
+    """Retired disks bring back old versions."""
+    replace(Salvage._groups, lambda _, count: [set(range(count))])
+
+
+@mutant("sealed disks do not count", DISKS, f"{COMMAND}sealed_disks_do_not_outvote_the_only_current_one")
+def salvage_reads_sealed_disks() -> None:
+    """Two retired disks displace the last current one."""
+    returns(salvage._is_retired, False)
