@@ -3,6 +3,9 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
+
+import trio
 
 from qunfs.fsck.confirming import SecondWalk, confirmed
 from qunfs.fsck.contents import ContentsCheck
@@ -25,6 +28,9 @@ from qunfs.vfs.content_store import ContentStore
 
 def _silent(_text: str) -> None:
     """Show no progress."""
+
+
+_POLL_S: Final = 0.3
 
 
 @dataclass(slots=True)
@@ -118,6 +124,7 @@ class Check:
         for obj, server, text in await census.contradictions():
             report.faults.append(Fault(Kind.REPLICA, obj, text=text, seen=(server,)))
             self.on_contradiction(server)
+        await self._await_damaged_objects(census, report)
         await self._compare_rows(book, census, report)
         for server, why in sorted(census.failures.items()):
             report.notes.append(f"replica {server} was left out: {why}")
@@ -141,6 +148,22 @@ class Check:
                 report.faults.append(Fault(Kind.REPLICA, 0, text=f"replica {finding.server}: {finding.text}"))
             else:
                 report.notes.append(f"replica {finding.server} is under suspicion: {finding.text}")
+
+    async def _await_damaged_objects(self, census: Census, report: Report) -> None:
+        """Give the replicas time to fetch the damaged objects that the check has made them notice."""
+        until = trio.current_time() + PATIENCE_S
+        for server in census.answering:
+            while isinstance(reply := await self.replicas.ask(server, StatusQuery(), PATIENCE_S), StatusReply):
+                status = ReplicaStatus(reply.values)
+                if not status.count("damaged_objects"):
+                    if status.count("damage_repairs"):
+                        report.notes.append(f"replica {server} has repaired damaged data: check its disk")
+                    break
+                if trio.current_time() > until:
+                    report.notes.append(f"replica {server} has damaged data, see: qunfs status")
+                    break
+                self.on_progress(f"replica {server} is repairing damaged data")
+                await trio.sleep(_POLL_S)
 
     async def _compare_rows(self, book: ScanDatabase, census: Census, report: Report) -> None:
         differing: dict[tuple[int, int], None] = {}

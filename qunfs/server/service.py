@@ -496,15 +496,15 @@ class Service:
             affected.clear()
         if len(self._store.damaged) > self._damaged_logged:
             self._log_damage()
-        self._damaged_logged = len(self._store.damaged)  # The count drops when a tombstone replaces a damaged object.
+        self._damaged_logged = len(self._store.damaged)  # The count drops when a repair begins.
 
     def _log_damage(self) -> None:
         damaged = sorted(self._store.damaged)
         log.error(
-            "the stored data of %d object(s) is damaged, so only the other servers serve them: check the disk, "
-            "then rebuild this server: %s (objects %s%s)",
+            "the stored data of %d object(s) is damaged, and will be fetched from the other servers if they can "
+            "supply it: check the disk, and see: qunfs status %s (objects %s%s)",
             len(damaged),
-            _rebuild_command(self._cluster, self._server),
+            shlex.quote(str(self._cluster.directory)),
             ", ".join([f"{obj:016x}" for obj in damaged[:_DAMAGED_NAMED]]),
             " and more" if len(damaged) > _DAMAGED_NAMED else "",
         )

@@ -35,9 +35,10 @@ _WORKLOADS: Final = {
     "mirrors": 1,
     "volumes": 1,
     "boots": 1,
+    "damage": 1,
 }
 """Both with their shares of the seeds: a siege takes as long as some twenty other runs."""
-APART: Final = ("locks", "outages", "resizes", "mirrors", "volumes", "boots")
+APART: Final = ("locks", "outages", "resizes", "mirrors", "volumes", "boots", "damage")
 """Workloads that try rules above the protocol, or too many faults: a campaign has them only if it is asked to."""
 JUDGED_FROM: Final = 800
 """In a campaign of so many runs every lie must have taken effect.  In a shorter one it may not, by chance."""

@@ -16,6 +16,7 @@ from typing import Final, Self
 from qunfs.base.garbage_collection import collect_rarely
 from tests.simulation.boots import BootsWorld
 from tests.simulation.burials import with_burials
+from tests.simulation.damage import DamageWorld
 from tests.simulation.delegations import DelegationsWorld
 from tests.simulation.disks import DisksWorld
 from tests.simulation.files import FilesWorld
@@ -43,6 +44,7 @@ WORKLOADS: Final[dict[str, Callable[..., World | ResizeWorld]]] = {
     "siege": SiegeWorld,
     "snapshots": SnapshotWorld,
     "disks": DisksWorld,
+    "damage": DamageWorld,
     "boots": BootsWorld,
     "burials": with_burials,
     "delegations": DelegationsWorld,

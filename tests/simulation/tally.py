@@ -101,6 +101,10 @@ _OF_RECEIPTS: Final = (
     "receipts found after a refusal",
 )
 _OF_DISKS: Final = ("disks lost", "disks lost beside b liars", "copies put back", "liars replaced", "taken over")
+_OF_DAMAGE: Final = (
+    *("rows damaged", "damage on more than t servers beside b liars", "damage_repairs", "taken over"),
+    *("crashes during repairs", "repairs held up by siblings"),
+)
 _OF_BOOTS: Final = (
     *("waits for a disk", "swapped disks refused", "copies put back", "old disks set aside", "wrong disks passed"),
     *("incarnations begun", "incarnations begun beside b liars", "taken over"),
@@ -166,6 +170,7 @@ PATHS: Final = {
     "snapshots": (),
     "disks": _OF_DISKS,
     "boots": _OF_BOOTS,
+    "damage": _OF_DAMAGE,
     "burials": _OF_BURIALS,
     "delegations": _OF_DELEGATIONS,
     "read-leases": _OF_READ_LEASES,
@@ -224,6 +229,7 @@ LIES: Final = {
     "siege": ("forge", "stale", "mimic", "macs", "cull", "claim", "refuse", "silent", "rogue siege", "rogue enqueue"),
     "snapshots": ("twins",),
     "disks": (*_COMMON, *OF_THE_PAST),
+    "damage": OF_THE_PAST,
     "boots": ("false lives", "no word of the past"),
     "burials": OF_THE_DEAD,
     "delegations": (

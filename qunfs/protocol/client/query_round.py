@@ -192,7 +192,8 @@ class QueryRound(Reading):
                 for at, history in enumerate(histories):
                     joint.append(new_tuple(Fresh, (history, result.lts[at], result.code, answer)))
                 parts.append((tuple(joint), servers))
-        item.put_off = self._quorums.exceeds_malevolent(full)
+        # No reply is full before its first item: there, LATER means that the server lacks the object.
+        item.put_off = index > 0 and self._quorums.exceeds_malevolent(full)
         if len(parts) > 1:
             parts = _merged(parts)
         judgement = self._judgement(index, item, parts)

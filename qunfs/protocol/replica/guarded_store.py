@@ -99,6 +99,12 @@ class GuardedStore:
     def bury(self, obj: int) -> None:
         self._store.bury(obj)
 
+    def damaged_objects(self) -> list[int]:
+        return self._store.damaged_objects()
+
+    def erase_damaged(self) -> None:
+        self._store.erase_damaged()
+
     def rest(self, objects: Iterable[int]) -> None:
         self._store.rest(objects)
 

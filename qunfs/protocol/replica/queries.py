@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from qunfs.protocol.model.authenticator import Authenticator
-from qunfs.protocol.model.errors import ObjectBuried, VersionMissing
+from qunfs.protocol.model.errors import ObjectBuried, ObjectDamaged, VersionMissing
 from qunfs.protocol.model.history import (
     LT_BYTES,
     ZERO_HISTORY,
@@ -70,17 +70,24 @@ class Reader:
     ) -> ResultParts:
         """Run a batch of queries.  ``rights`` is None for an unknown client.
 
-        Once the reply has reached ``bytes_max``, the remaining queries get the code LATER.
+        Once the reply has reached ``bytes_max``, the remaining queries get the code LATER.  So do those of damaged
+        objects, but if there are no others, this raises ObjectDamaged.
         """
-        parts = ResultParts()
+        parts, damaged = ResultParts(), 0
         for item in items:
             if parts.size >= bytes_max:
                 _leave_unanswered(item, Code.LATER, parts)
                 continue
+            size = parts.size
             try:
                 self._answer_item(item, rights, parts, client, now)
             except ObjectBuried:
                 _leave_unanswered(item, Code.GONE, parts)
+            except ObjectDamaged:
+                damaged += 1
+                if damaged == len(items) or parts.size != size:  # Newly found damage may leave half a result.
+                    raise
+                _leave_unanswered(item, Code.LATER, parts)
         return parts
 
     def _answer_item(self, item: QueryItem, rights: Rights | None, parts: ResultParts, client: int, now: float) -> None:
@@ -165,7 +172,7 @@ class Reader:
             return None
         try:
             history = self.store.history(obj)
-        except ObjectBuried:  # This replica's version of the directory is out of date.
+        except ObjectDamaged:  # Or it is reaped, and this replica's version of the directory is out of date.
             return None
         head = history.head
         onward = Operation((obj,), (kind,), name, operation.version, NO_ARGUMENT, operation.credentials)

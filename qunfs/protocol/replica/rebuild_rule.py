@@ -3,7 +3,7 @@
 For the safety argument, see docs/internals/protocol.md, "Rebuilding".
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from hashlib import blake2b
 from typing import NamedTuple
 
@@ -56,6 +56,23 @@ def least_time(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory]) -
     return ZERO.lt if server is None else histories[server].latest.lt
 
 
+def least_time_without(
+    quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], lacking: list[int]
+) -> LogicalTimestamp | None:
+    """Return :func:`least_time`, or None if it is unknown.
+
+    If the histories are no quorum, the servers that report ``lacking`` the object complete it.  They may have reached
+    any time.
+    """
+    if quorums.contains_quorum(mask_of(list(histories))):
+        return least_time(quorums, histories)
+    if not quorums.contains_quorum(mask_of([*histories, *lacking])):
+        return None
+    latest = sorted(histories, key=lambda s: histories[s].latest.lt, reverse=True)
+    server = completing(quorums.contains_repairable, [*lacking, *latest])
+    return None if server is None or server in lacking else histories[server].latest.lt
+
+
 def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], least: LogicalTimestamp) -> Found | None:
     """Return a trustworthy history whose latest record is no earlier than ``least``, or None if there is none."""
     shown_by: dict[ReplicaHistory, int] = {}
@@ -80,6 +97,34 @@ def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], lea
             if quorums.exceeds_malevolent(bases):  # This server too may have known it to be established.
                 return Found(based_on_head(history), holders, True)
             return Found(history, holders, False)
+    return None
+
+
+def found_under_barrier(
+    quorums: QuorumSystem,
+    histories: Mapping[int, ReplicaHistory],
+    least: LogicalTimestamp,
+    own_record: Callable[[Candidate], Candidate | None],
+) -> Found | None:
+    """Return a history with a barrier no earlier than ``least``, above a head that no quorum need hold.
+
+    The barrier forbids new acceptances.  So unless the head's version is established, this server takes the record of
+    it that it holds on a sibling, which ``own_record`` returns.
+    """
+    exceeds = quorums.exceeds_malevolent
+    barriers = [one.latest for one in histories.values() if one.latest is not one.head and one.latest.lt >= least]
+    for barrier in [one for one in barriers if exceeds(_holders(histories, one))]:
+        for history in histories.values():
+            base, head = history.base, history.head
+            holders = mask_of([s for s, other in histories.items() if other.head.segment == head.segment])
+            alike = mask_of([s for s, other in histories.items() if other.head == head])
+            if head.lt > barrier.lt or not exceeds(alike) or not quorums.contains_repairable(holders):
+                continue
+            if exceeds(mask_of([s for s, other in histories.items() if other.base.segment == head.segment])):
+                return Found(ReplicaHistory((head, barrier)), holders, True)
+            own, bases = own_record(head), mask_of([s for s, other in histories.items() if other.base == base])
+            if own is not None and base.lt < own.lt < barrier.lt and exceeds(holders & bases):
+                return Found(ReplicaHistory((base, own, barrier)), holders, False)
     return None
 
 

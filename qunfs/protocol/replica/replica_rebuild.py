@@ -26,11 +26,13 @@ from qunfs.protocol.replica.rebuild_rule import (
     Found,
     found_closed,
     found_in,
+    found_under_barrier,
     history_in,
-    least_time,
+    least_time_without,
     newest_established,
     versions_of,
 )
+from qunfs.protocol.replica.sibling_records import SiblingRecords
 from qunfs.protocol.store.interface import StoreView
 
 PAGE: Final = 256
@@ -141,7 +143,23 @@ class Learning:
         self._end = 0
         """Last object id of the page being processed, or 0 if there is none."""
         self._retry_at = 0.0
+        self._siblings = SiblingRecords(store, is_needed=learnt_to >= _END)
+        self.recall_leases: Callable[[list[int], float], bool] | None = None
+        """Callback that recalls the read leases on objects, and returns whether any are left."""
+        self._now = 0.0
         self.outgoing: list[tuple[int, bytes]] = []
+
+    def has_scanned(self) -> bool:
+        """Return whether every object has been examined, so that only the unsettled ones are missing."""
+        return self.learnt_to == WHOLE or self.learnt_to >= _END
+
+    def restart_with(self, objects: Iterable[int]) -> None:
+        """Rebuild these objects too, in a new incarnation.  What the peers have shown so far may be too old for it."""
+        self.learnt_to, self.unsettled = _END, dict.fromkeys([*self.unsettled, *objects], ZERO.lt)
+        self._siblings = SiblingRecords(self._store, is_needed=True)
+        self._plans.clear()
+        self._fetching.clear()
+        self._end_request()
 
     def knows(self, obj: int) -> bool:
         """Return whether an object needs no rebuilding (any more).  A damaged object counts as needing none."""
@@ -202,8 +220,9 @@ class Learning:
         }
 
     def some_unsettled(self) -> tuple[int, ...]:
-        """Return up to one page of the objects that could not be rebuilt yet."""
-        return tuple(islice(self.unsettled, PAGE))
+        """Return up to one page of the objects that could not be rebuilt yet, and of those that hold them up."""
+        objects = [one for obj in islice(self.unsettled, PAGE) for one in (obj, *self._siblings.awaited.get(obj, []))]
+        return tuple(islice(dict.fromkeys(objects), PAGE))
 
     # ---- querying peers
 
@@ -213,7 +232,9 @@ class Learning:
         ``hosts`` must contain only servers that have confirmed this server's new incarnation.  Records that they accept
         from then on cannot form a quorum with replies from its previous incarnation.
         """
-        self._hosts = hosts
+        self._hosts, self._now = hosts, now
+        if not self._siblings.search(self.unsettled):
+            return
         while self.learnt_to != WHOLE:
             while self._plans and len(self._fetching) < AT_ONCE:
                 if not self._begin_fetching(self._plans[0], now):
@@ -347,34 +368,69 @@ class Learning:
                 continue
             histories = {s: parsed for s, listed in shown.items() if (parsed := history_in(listed, obj)) is not None}
             closed = found_closed(self._quorums, obj, histories, witnesses.closed(obj))
-            settled = closed or self._settled(obj, histories)
-            if settled is not None:
+            lacking = [s for s, listed in shown.items() if listed.get(obj) == b""]
+            settled = closed or self._settled(obj, histories, lacking)
+            if self._siblings.is_needed and not self.knows(obj) and not (settled and settled.is_proven):
+                histories = {s: self._without_unaccepted(obj, history) for s, history in histories.items()}
+                settled = self._settled(obj, histories, lacking)
+            if settled is None:
+                continue
+            if self.knows(obj) or self._siblings.allow(obj, settled):
                 found[obj] = settled
+            else:
+                self.unsettled[obj] = ZERO.lt  # The sibling's record may yet be established, beyond the old bound.
         for obj in ids:
             if self.knows(obj):
                 self.unsettled.pop(obj, None)  # The object is either rebuilt or damaged.
             elif obj in found:
                 self._plan(obj, found)
         self._record_established(found)
+        self._end_request()
+
+    def _end_request(self) -> None:
         self._inquiry.begin_anew()
         self._recalls.clear()
         self._quorum_since = -1.0
 
-    def _settled(self, obj: int, histories: Mapping[int, ReplicaHistory]) -> Found | None:
+    def _settled(self, obj: int, histories: Mapping[int, ReplicaHistory], lacking: list[int]) -> Found | None:
         """Return a history that includes everything this server may have helped to establish before it lost its data.
 
         If none qualifies yet, return None and mark an object that still needs rebuilding as unsettled.
         """
         least, found = self.unsettled.get(obj, ZERO.lt), None
-        if self._quorums.contains_quorum(mask_of(list(histories))):
+        now_least = least_time_without(self._quorums, histories, lacking)
+        if now_least is not None:
             # Keep the earliest lower bound on the timestamp.  A later bound may come from an update that has since been
             # discarded, and then no history might ever reach that time again.
-            now_least = least_time(self._quorums, histories)
             least = now_least if least == ZERO.lt else min(least, now_least)
             found = found_in(self._quorums, histories, least)
+            if found is None and self._siblings.is_needed:
+                found = found_under_barrier(self._quorums, histories, least, self._own_record)
         if found is None and not self.knows(obj):
             self.unsettled[obj] = least
         return found
+
+    def _kept_histories(self, record: Candidate) -> dict[int, ReplicaHistory]:
+        """Return the histories of those of a record's objects that this server serves."""
+        return {
+            obj: self._store.history(obj) for obj in record.objects if self.knows(obj) and not self._is_damaged(obj)
+        }
+
+    def _own_record(self, record: Candidate) -> Candidate | None:
+        """Return the head of a sibling, if it stands for the same version as ``record``, on the same objects."""
+        for history in self._kept_histories(record).values():
+            if history.head.src == record.src and history.head.objects == record.objects:
+                return history.head
+        return None
+
+    def _without_unaccepted(self, obj: int, history: ReplicaHistory) -> ReplicaHistory:
+        """Return a peer's history without its head, if a sibling shows that this server did not help establish it."""
+        head = history.head
+        if head != history.base and history.base.src == head.bottom(obj):
+            for sibling, own in self._kept_histories(head).items():
+                if own.head.src != head.src and max(own.base.src, own.head.bottom(sibling)) < head.src:
+                    return ReplicaHistory([record for record in history.records if record != head])
+        return history
 
     def _plan(self, obj: int, found: Mapping[int, Found]) -> None:
         """Queue an object for rebuilding, or defer it until the other objects of its newest update can be rebuilt.
@@ -406,6 +462,8 @@ class Learning:
                 return True
             if self._had_gone_on(obj, head):
                 return True
+        if self._siblings.is_needed and self._own_record(head) not in (None, head):
+            return False  # This renewal must replace the sibling's record too.
         return any(self.knows(obj) and history_of_sibling(self._store, obj).holds(head.src) for obj in head.whole)
 
     def _had_gone_on(self, obj: int, record: Candidate) -> bool:
@@ -460,6 +518,8 @@ class Learning:
         needed = [(obj, lt) for obj, found in group.items() for lt in versions_of(found.history)]
         if not all(self._store.has_version(obj, lt) for obj, lt in needed):
             return
+        if self._is_leased(group):
+            return
         if len(group) == 1:
             ((obj, found),) = group.items()
             if found.history != ZERO_HISTORY and not self.knows(obj):
@@ -470,6 +530,9 @@ class Learning:
         for obj in group:
             self.learnt += self.unsettled.pop(obj, None) is not None
             self._together.pop(obj, None)
+
+    def _is_leased(self, group: Group) -> bool:
+        return self.recall_leases is not None and self.recall_leases(list(group), self._now)
 
     def _accept(self, group: Group) -> bool:
         """Accept the update that a group's objects share on all of them.  Return False if the rules forbid it."""

@@ -46,6 +46,10 @@ The peers may not know of the predecessor, because a Byzantine server may never 
 """
 _OWN: Final = b"beginning"
 _STARTS: Final = b"starts"
+_REPAIRED: Final = b"repaired"
+"""Key of the flag that a store was whole when it gave up damaged objects."""
+_REPAIRS_AT_ONCE: Final = 3
+"""Number of steps by which repairs may take incarnation numbers ahead of the clock."""
 _STARTS_KEPT: Final = 4
 """Number of this server's recent start numbers to persist.
 
@@ -118,6 +122,9 @@ class Beginning:
         self._is_ahead = False
         """True if any record was accepted since this server last incremented its start number."""
         self.learning = Learning(quorums, store, fetch, learnt_to, unsettled, learnt)
+        self._was_whole = was_whole(store)
+        self._knows_leases = False
+        """True if this process has served before, so that it has already allowed for its predecessor's read leases."""
         self._is_empty = is_unused(store)
         self._hosts = 0
         """Bit mask of the peers that have confirmed this incarnation, and so disregard the earlier ones."""
@@ -140,6 +147,10 @@ class Beginning:
         """Return the objects in ``among`` (default: all) that are not rebuilt yet, or None if that is not known."""
         return self.learning.lacking(among) if self.stage is Stage.LEARNING else None
 
+    def is_repairing(self) -> bool:
+        """Return whether the replica serves, and lacks only objects that were damaged."""
+        return self.stage is Stage.LEARNING and self._was_whole
+
     def is_overdue(self) -> bool:
         """Return whether a quorum has failed to acknowledge this server's latest start number in time.
 
@@ -156,7 +167,9 @@ class Beginning:
         """Return the stage and rebuild progress for the status report."""
         learning = self.learning.progress() if self.stage is Stage.LEARNING else {}
         lack = {"lacks_data": self.lacks_data} if self.lacks_data else {}
-        return {"stage": self.stage.name.lower(), **learning, **lack}
+        if self._was_whole:
+            learning["damaged_objects"] = len({*self.learning.unsettled, *self._store.damaged_objects()})
+        return learning if self.is_repairing() else {"stage": self.stage.name.lower(), **learning, **lack}
 
     # ---- events
 
@@ -383,13 +396,13 @@ class Beginning:
         """Leave the ANNOUNCING stage once a quorum has acknowledged this server's incarnation and start.
 
         Before a rebuild, a quorum of peers alone must also know the incarnation, though not necessarily the start.
-        They are the servers that will supply the histories.
+        They are the servers that will supply the histories.  A repair does not keep the sound objects waiting for them.
         """
         has_learnt = self.learning.learnt_to == WHOLE
-        if self.is_unnoted or not (has_learnt or self._quorums.contains_quorum(self._hosts)):
+        if self.is_unnoted or not (has_learnt or self._was_whole or self._quorums.contains_quorum(self._hosts)):
             return
         self.stage = Stage.WHOLE if has_learnt else Stage.LEARNING
-        if self._life.number or count_of(self._life.start) > 1:
+        if not self._knows_leases and (self._life.number or count_of(self._life.start) > 1):
             self.resumed_at = self._now
         self._has_served = True
         self._note()
@@ -413,6 +426,25 @@ class Beginning:
             self._have_noted()
         if self.is_unnoted:
             self._ask(Begin(*self._life, settled=True), self._noted(), now)
+
+    def repair(self, now: float, wall_ns: int) -> bool:
+        """Erase the damaged objects, if any, to rebuild them in a new incarnation.  Return whether that has begun."""
+        damaged = self._store.damaged_objects()
+        if not damaged or not self._may_repair(wall_ns):
+            return False
+        if self.stage is Stage.WHOLE:
+            self._was_whole = True
+            self._store.set_note(_REPAIRED, b"1")
+        self._now, self._knows_leases = now, True
+        self.learning.restart_with(damaged)
+        self._announce(life_after(self._life.number, wall_ns))
+        self._store.erase_damaged()  # This also writes the incarnation and the list of objects, in one transaction.
+        return True
+
+    def _may_repair(self, wall_ns: int) -> bool:
+        is_due = self._life.number <= wall_ns // 1000 + _REPAIRS_AT_ONCE * LIFE_STEP
+        is_ready = self.stage >= Stage.LEARNING and self.learning.has_scanned()
+        return is_due and is_ready and self._quorums.contains_quorum(mask_of(self._others))
 
     def _are_leases_over(self, now: float) -> bool:
         """Return whether the predecessor's read leases have expired.  A rebuilt version could complete a quorum."""
@@ -449,6 +481,11 @@ def is_unused(store: StoreView) -> bool:
     return store.note(_OWN) == b"" and not has_objects(store)
 
 
+def was_whole(store: StoreView) -> bool:
+    """Return whether the objects that a store has yet to rebuild, if any, are damaged ones."""
+    return store.note(_REPAIRED) != b""
+
+
 def owner_of(note: Callable[[bytes], bytes]) -> int | None:
     """Return the server that has started with a store, if any, given a function that reads the store's notes."""
     return _read_starts(note(_STARTS), 0)[0]
@@ -460,8 +497,8 @@ def _has_data(server: int, said: BeginReply) -> bool:
 
 
 def _is_whole(reply: StatusReply) -> bool:
-    """Return whether a peer's status shows that it can supply every object."""
-    return "stage" not in reply.values and not reply.values.get("damaged_objects")
+    """Return whether a peer's status shows that it serves, and is not rebuilding a lost disk."""
+    return "stage" not in reply.values
 
 
 def _reported_life(server: int, said: BeginReply) -> Life:

@@ -254,7 +254,11 @@ class Replica:
         self._life = Beginning(
             self.server, self.quorums, self._bare_store, self._lives, self._fetch, self.has_run, self.on_loss
         )
+        self._life.learning.recall_leases = self._recall_for_rebuild
         self._guard(self._life)
+
+    def _recall_for_rebuild(self, objects: list[int], now: float) -> bool:
+        return self.leases.is_needed(now) and self.leases.recall(objects, Origin(True, self.server, 0), 0, now) != []
 
     def _guard(self, beginning: Beginning) -> None:
         self._beginning = beginning
@@ -491,11 +495,18 @@ class Replica:
         return sends + self._bury(now, wall_ns) + self._outgoing()
 
     def sweep(self, now: float, wall_ns: int) -> list[Send]:
-        """Refresh the growth limits, free unused leases, and start reaping if due.  Call this about once a second."""
+        """Refresh the growth limits, free unused leases, and start repairs and reaping.  Call this every second."""
         self.growth.refresh(wall_ns)
         self._burial.begin_what_is_due(self.limits, now)
         self.leases.sweep(now)
-        return self._lease_output(now, wall_ns) + self._bury(now, wall_ns)
+        return self._repair_damage(now, wall_ns) + self._lease_output(now, wall_ns) + self._bury(now, wall_ns)
+
+    def _repair_damage(self, now: float, wall_ns: int) -> list[Send]:
+        if self._life is None or self.room is Room.NONE or not self._life.repair(now, wall_ns):
+            return []
+        self.counters["damage_repairs"] += 1
+        self._answers = Recent(_ANSWERS_KEPT)  # A repeated answer would claim a record that is forgotten.
+        return self._outgoing()
 
     def hurry(self) -> None:
         """Start reaping now, with a scan of all objects.  ``burial_passes`` in the status increases when it is done."""
@@ -608,7 +619,7 @@ class Replica:
         """
         if not may_list(self._rights_of(origin)):
             raise MalformedMessage("only a client that may act for root may read the change feed")
-        if self._beginning is not None:
+        if self._beginning is not None and not self._beginning.is_repairing():
             return None
         return ChangeFeedReply(news_of(self.store, question.cursor, wall_ns)).pack(number)
 

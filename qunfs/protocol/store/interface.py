@@ -408,6 +408,12 @@ class StoreView(Protocol):
     def bury(self, obj: int) -> None:
         """Replace all data of an object by a tombstone.  Any later use of the object raises ObjectBuried."""
 
+    def damaged_objects(self) -> list[int]:
+        """Return the objects that are out of service because their stored data is damaged."""
+
+    def erase_damaged(self) -> None:
+        """Return the damaged objects to their initial state, and make all changes durable at once."""
+
     def rest(self, objects: Iterable[int]) -> None:
         """Prune the objects to little more than their histories need, compact them, and make all changes durable."""
 

@@ -107,6 +107,11 @@ class Areas:
             if len(area) == AREA_BYTES and area[:1] == _BUILT:  # The stored list of areas may be damaged.
                 self.give_up(area)
 
+    def reuse(self, prefix: bytes) -> None:
+        """Cancel the deletion of an area, which the caller empties in the next checkpoint."""
+        if self._abandoned.pop(prefix, False):
+            self._finished.append(prefix)
+
     def has_useless(self) -> bool:
         """Return whether any area still awaits deletion."""
         return len(self._abandoned) > 0

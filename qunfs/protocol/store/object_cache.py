@@ -182,7 +182,7 @@ class ObjectCache:
             self._waiting += 1 + len(known.rows) + len(known.tree.held)
 
     def _damage(self, obj: int) -> ObjectDamaged:
-        """Take an object out of service permanently, discard its unwritten changes, and return the error to raise.
+        """Take an object out of service, discard its unwritten changes, and return the error to raise.
 
         If the object were loaded again, it could be in an older state than the replica has already reported.
         """

@@ -62,6 +62,7 @@ _OLD_BYTES_WHEN_IDLE: Final = 64 * 1024
 """Bytes of old versions that a large idle object keeps, so that a slightly lagging replica need not fetch all of it."""
 _REMOVED_AT_ONCE: Final = 64
 """Number of state or version rows from which a reaped object's rows are deleted gradually, over several checkpoints."""
+_NO_OBJECT: Final = -1
 _NONE: Final[set[LogicalTimestamp]] = set()
 
 
@@ -261,7 +262,25 @@ class PruningObjectCache(ObjectCache):
         answers = [b"" if version.lt == ZERO_TIMESTAMP else self._answer_of(known, version) for version in (head, base)]
         return pack_resting(IdleObjectContents(known.history.wire, state, back, answers))
 
-    # ---- Tombstones
+    # ---- Damaged objects and tombstones
+
+    def _erase(self, obj: int) -> list[Row]:
+        """Return the rows that reset a damaged object.  Its keys will be used again, so none is deleted gradually."""
+        self._areas.give_up_all(_NO_OBJECT, self._rows.get(grounds_key(obj)))  # Running fetches keep their areas.
+        self._forget_object(obj)
+        rows: dict[bytes, bytes | None] = dict.fromkeys(self._keys_to_delete(obj))
+        for prefix in (key_of(STATE, obj), key_of(RECORDS, obj)):
+            self._areas.reuse(prefix)
+            rows.update({key: None for key, _ in self._rows.scan(prefix, end_of(prefix))})
+            rows.update(self._genesis.scan(prefix, end_of(prefix)))
+        return list(rows.items())
+
+    def _forget_object(self, obj: int) -> None:
+        self._discard(obj)
+        self._unmade.pop(obj, None)
+        self._rested.pop(obj, None)
+        self.damaged.discard(obj)
+        self._unmarked = [other for other in self._unmarked if other != obj]
 
     def _bury(self, obj: int) -> None:
         """Discard an object from memory, and queue the rows that replace its stored data by a tombstone."""
@@ -270,18 +289,15 @@ class PruningObjectCache(ObjectCache):
             for prefix in (known.prefix, *[ground.prefix for ground in known.apart]):
                 self._areas.give_up(prefix)
         self._areas.give_up_all(obj, self._rows.get(grounds_key(obj)))
-        self._discard(obj)
-        self._unmade.pop(obj, None)
-        self._rested.pop(obj, None)
-        self.damaged.discard(obj)
-        self._unmarked = [other for other in self._unmarked if other != obj]
+        self._forget_object(obj)
+        self._census.tombstones += 1
         rows: list[Row] = [(key_of(BURIED, obj), b"")]
         rows += [(key, None) for key in self._keys_to_delete(obj)]
         self._buried[obj] = rows
         self._waiting += len(rows)
 
     def _keys_to_delete(self, obj: int) -> list[bytes]:
-        """Return the keys to delete with an object, and count it as a tombstone from now on.
+        """Return the keys to delete with an object, and stop counting it.
 
         If the object has many state or version rows, these are scheduled for gradual deletion instead.
         """
@@ -289,7 +305,6 @@ class PruningObjectCache(ObjectCache):
         values = [self._rows.get(key) for key in singles]
         header, packed, ended = values[:3]
         census = self._census
-        census.tombstones += 1
         census.objects -= int(header is not None or packed is not None)
         census.resting -= int(packed is not None or (header or b"").startswith(AT_REST))
         census.dead -= int(ended is not None)

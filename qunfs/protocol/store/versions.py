@@ -474,6 +474,13 @@ class VersionStore(PruningObjectCache):
             self._note_change(obj)
             self._calls.append(key_of(BURIED, obj))
 
+    def damaged_objects(self) -> list[int]:
+        return sorted(self.damaged)
+
+    def erase_damaged(self) -> None:
+        rows = [row for obj in self.damaged_objects() for row in self._erase(obj)]
+        self._checkpoint(rows, True)  # The log must end here, since its calls build on the erased rows.
+
     def _is_buried(self, obj: int) -> bool:
         return obj in self._buried or self._rows.get(key_of(BURIED, obj)) is not None
 

@@ -279,12 +279,12 @@ def test_a_history_that_one_server_shows_is_not_believed() -> None:
 
 
 def test_an_object_that_a_server_does_without_is_no_new_one() -> None:
-    """Its damaged data counts for nothing."""
+    """Three servers lack it, so that all who have accepted its creation may be among them."""
     begun = Begun()
     begun.learn()
     begun.tick()
     for server in range(1, 6):
-        wire = b"" if server == 1 else ZERO_HISTORY.wire
+        wire = b"" if server <= 3 else ZERO_HISTORY.wire
         begun._reply(server, RecallReply(True, ((A, wire),)))
     begun.tick()
     assert not begun.beginning.knows(A)

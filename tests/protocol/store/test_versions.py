@@ -321,6 +321,23 @@ def test_damaged_rows_are_not_believed(rows, damage):
         VersionStore(rows, GENESIS).history(OBJECT)
 
 
+@pytest.mark.parametrize("obj", [OBJECT, ROOT])
+def test_an_erased_object_starts_over_and_keeps_its_new_rows(rows, obj):
+    store = VersionStore(rows, GENESIS)
+    store.add_version(obj, timestamp(1), ZERO_TIMESTAMP, {b"old %d" % i: b"x" for i in range(5000)}, b"")
+    store.set_history(obj, history_of(record(1, obj)))
+    store.checkpoint()
+    store._damage(obj)
+    store.commit()
+    store.erase_damaged()
+    store = VersionStore(rows, GENESIS)
+    assert (store.history(obj), store.census()["live_objects"], store.has_leftovers()) == (history_of(ZERO), 0, False)
+    store.add_version(obj, timestamp(2), ZERO_TIMESTAMP, {b"new": b"y"}, b"")
+    store.set_history(obj, history_of(record(2, obj)))
+    store.checkpoint()
+    assert state(VersionStore(rows, GENESIS), timestamp(2), obj) == {**GENESIS.get(obj, {}), b"new": b"y"}
+
+
 def test_an_object_once_damaged_stays_out_of_use_and_others_do_not(rows):
     """Whatever was not written of it is gone, and it must not come back as it was before."""
     store = VersionStore(rows, GENESIS)

@@ -1,0 +1,81 @@
+"""Find the records that a replica holds on its sound objects, and that also name objects that it has lost.
+
+The replica keeps showing such a record, which can prove it for all its objects.  So it must not rebuild a lost object
+in a state that contradicts the record (docs/internals/protocol.md, "Repairing damaged objects").
+"""
+
+from collections.abc import Container
+from typing import Final
+
+from qunfs.protocol.model.errors import ObjectBuried, ObjectDamaged
+from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, Kind, ReplicaHistory
+from qunfs.protocol.model.messages import TOMBSTONE
+from qunfs.protocol.replica.rebuild_rule import Found, history_in, newest_established
+from qunfs.protocol.store.interface import StoreView
+
+_PAGE: Final = 512
+"""Number of histories that are read between two batches of requests."""
+
+
+class SiblingRecords:
+    """A search of all local histories, and its result."""
+
+    def __init__(self, store: StoreView, is_needed: bool) -> None:
+        self._store, self._is_done = store, not is_needed
+        self.is_needed = is_needed
+        """False during the rebuild of a whole disk, which has kept no records."""
+        self._after = 0
+        self._records: dict[int, dict[int, Candidate]] = {}
+        """For each lost object, a map from sibling to the unproven record there that names both."""
+        self.awaited: dict[int, list[int]] = {}
+        """Map from lost object to the siblings whose records hold up its rebuild."""
+
+    def search(self, lost: Container[int]) -> bool:
+        """Read one more page of histories, and return whether all have been read."""
+        if self._is_done:
+            return True
+        listed, more = self._store.histories(self._after, _PAGE)
+        wires = dict(listed)
+        for sibling, wire in listed:
+            history = ZERO_HISTORY if wire == TOMBSTONE else history_in(wires, sibling) or self._history(sibling)
+            if history is None:  # It may hold any record, so wait for the incarnation that gives it up too.
+                return False
+            if record := _unproven(history):
+                for obj in record.objects:
+                    if obj != sibling and obj in lost:
+                        self._records.setdefault(obj, {})[sibling] = record
+            self._after = sibling
+        self._is_done = not more
+        return self._is_done
+
+    def allow(self, obj: int, found: Found) -> bool:
+        """Return whether the history found for a lost object contains, renews or decides all records that name it."""
+        records = self._records.get(obj, {})
+        self.awaited[obj] = [sibling for sibling, record in records.items() if not _is_covered(record, obj, found)]
+        for sibling in self.awaited[obj]:
+            history = self._history(sibling)
+            if history is not None and _unproven(history) != records[sibling]:
+                del records[sibling]  # This helps only the next time: the peers may have replied before it was decided.
+        if self.awaited[obj]:
+            return False
+        del self.awaited[obj]
+        return True
+
+    def _history(self, obj: int) -> ReplicaHistory | None:
+        try:
+            return self._store.history(obj)
+        except ObjectBuried:
+            return ZERO_HISTORY
+        except ObjectDamaged:
+            return None
+
+
+def _unproven(history: ReplicaHistory) -> Candidate | None:
+    """Return the head, unless it is known to be established.  A COPY can be the base because of an earlier record."""
+    return history.head if history.head != history.base or history.head.kind is Kind.COPY else None
+
+
+def _is_covered(record: Candidate, obj: int, found: Found) -> bool:
+    head = found.history.head
+    is_renewed = head.src == record.src and head.lt > record.lt
+    return record in found.history or is_renewed or newest_established(found) > record.conditioned_on(obj)

@@ -1,0 +1,134 @@
+"""Broken rules for the repair of damaged objects."""
+
+from qunfs.protocol.client.query_round import QueryRound
+from qunfs.protocol.model.operation import Code
+from qunfs.protocol.replica import rebuild_rule
+from qunfs.protocol.replica.queries import Reader
+from qunfs.protocol.replica.replica_rebuild import Learning
+from qunfs.protocol.replica.sibling_records import SiblingRecords
+from qunfs.protocol.replica.startup import Beginning
+from qunfs.protocol.replica.state_machine import Replica
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import replace, returns, wrap
+
+RULE = "docs/internals/protocol.md, repairing damaged objects"
+REBUILDING = "docs/internals/protocol.md, rebuilding"
+DAMAGE = "docs/internals/protocol.md, damaged objects"
+TESTS = "tests/protocol/adversaries/test_damage_repair.py"
+FORGOTTEN = f"{TESTS}::test_a_forgotten_acceptance_counts_no_longer"
+UNFINISHED = f"{TESTS}::test_an_update_that_no_quorum_can_finish_holds_up_no_repair"
+
+
+@mutant("a repair begins a new incarnation", RULE, FORGOTTEN)
+def repair_keeps_the_incarnation() -> None:
+    """A forgotten acceptance completes a quorum."""
+    wrap(Beginning._announce, lambda real, self, number: real(self, self._life.number), inside=Beginning.repair)
+
+
+@mutant("a repair forgets cached answers", RULE, FORGOTTEN)
+def repair_keeps_answers() -> None:
+    """A replica acknowledges a record that it does not hold."""
+
+    def keep(real, self, now, wall_ns):
+        answers, sends = self._answers, real(self, now, wall_ns)
+        self._answers = answers
+        return sends
+
+    wrap(Replica._repair_damage, keep)
+
+
+@mutant("a repair needs a quorum of others", RULE, f"{TESTS}::test_a_lone_server_erases_nothing")
+def repair_without_peers() -> None:
+    """The only copy is erased."""
+    returns(Beginning._may_repair, True)
+
+
+@mutant("repairs begin few incarnations", RULE, f"{TESTS}::test_a_failing_disk_begins_few_incarnations")
+def repair_without_pause() -> None:
+    """A failing disk keeps all clients asking again."""
+    wrap(Beginning._may_repair, lambda real, self, wall_ns: real(self, 2 * wall_ns))
+
+
+@mutant(
+    "a repair keeps the other objects in service",
+    RULE,
+    f"{TESTS}::test_other_objects_are_served_while_a_repair_waits_across_a_crash",
+)
+def repair_stops_the_server() -> None:
+    """One bad row and one stopped server halt the cluster."""
+
+    def as_if_empty(real, self):
+        was_whole, self._was_whole = self._was_whole, False
+        real(self)
+        self._was_whole = was_whole
+
+    wrap(Beginning._judge_noted, as_if_empty)
+
+
+@mutant("a repair respects the siblings' records", RULE, f"{TESTS}::test_a_record_on_a_kept_sibling_is_not_forgotten")
+def repair_ignores_siblings() -> None:
+    """An update wins on one object and loses on another."""
+    returns(SiblingRecords.allow, True)
+
+
+@mutant("a repair recalls read leases", RULE, f"{TESTS}::test_a_repair_waits_for_read_leases")
+def repair_ignores_leases() -> None:
+    """A rebuilt version completes a quorum while a reader still uses the old one."""
+    returns(Learning._is_leased, False)
+
+
+@mutant("a repair ignores heads that it never accepted", RULE, UNFINISHED)
+def repair_needs_every_head() -> None:
+    """Two servers and a client wait for each other."""
+    replace(Learning._without_unaccepted, lambda self, obj, history: history)
+
+
+@mutant("a repair takes its own record under a barrier", RULE, UNFINISHED)
+def repair_needs_a_proven_head() -> None:
+    """Two servers and a client wait for each other."""
+    returns(rebuild_rule.found_under_barrier, None)
+
+
+@mutant(
+    "servers that lack an object complete a quorum",
+    REBUILDING,
+    f"{TESTS}::test_an_object_that_two_servers_lack_is_repaired",
+)
+def repair_needs_a_quorum_of_histories() -> None:
+    """One bad row keeps a new disk from ever being whole."""
+    wrap(rebuild_rule.least_time_without, lambda real, quorums, histories, lacking: real(quorums, histories, []))
+
+
+@mutant(
+    "servers that lack an object may have reached any time",
+    REBUILDING,
+    f"{TESTS}::test_servers_that_lack_an_object_may_have_accepted_anything",
+)
+def repair_takes_lacking_for_old() -> None:
+    """An established update is lost."""
+    replace(rebuild_rule.least_time_without, lambda quorums, histories, _: rebuild_rule.least_time(quorums, histories))
+
+
+@mutant("damage fails one query only", DAMAGE, f"{TESTS}::test_a_batch_of_queries_survives_damage_on_two_servers")
+def damage_fails_the_batch() -> None:
+    """A directory with two damaged entries cannot be listed."""
+
+    def all_or_none(real, self, items, *args):
+        for item in items:
+            self.store.history(item.objects[0])
+        return real(self, items, *args)
+
+    wrap(Reader.answer, all_or_none)
+
+
+@mutant(
+    "a batch's first query is never put off", DAMAGE, f"{TESTS}::test_a_batch_of_damaged_objects_still_gets_its_repairs"
+)
+def damage_passes_for_a_full_reply() -> None:
+    """A client repeats a query for ever."""
+
+    def put_off(real, self, index, item, place):
+        real(self, index, item, place)
+        item.put_off = any(one.reply.results[index].code is Code.LATER for one in self.alike)
+
+    wrap(QueryRound._settle, put_off)

@@ -1,0 +1,92 @@
+"""A run of ``disks`` in which rows are also damaged, on any number of servers at once, beside the liars.
+
+At most t servers lack any one object at a time.
+"""
+
+from typing import Final
+
+from qunfs.protocol.model.errors import ObjectDamaged
+from qunfs.protocol.model.history import Candidate
+from qunfs.protocol.store.layout import HEADER, key_of
+from tests.simulation.disks import DisksWorld, Forgetful
+from tests.simulation.oracles import Violation
+
+DAMAGED_EVERY_S: Final = (0.02, 0.1, 0.5)
+LOSES_DISKS: Final = 0.3
+"""The share of runs in which whole disks are lost too."""
+
+
+class Damageable(Forgetful):
+    """A benign server whose rows go bad."""
+
+    _unsaid: frozenset[Candidate] = frozenset()
+    """The records that it has forgotten, and whose acceptance counts until its new incarnation is confirmed."""
+
+    def damage(self, obj: int) -> None:
+        """Spoil an object's header, and have the store read it."""
+        self.store.checkpoint()
+        self._rows.put(key_of(HEADER, obj), b"short")
+        self.store._forget_object(obj)
+        try:
+            self.store.history(obj)
+        except ObjectDamaged:
+            self.store.commit()
+        else:
+            raise Violation(f"damage: {self.address} serves {obj:x} from a bad row")
+        self.world.oracles.damaged(self.index, obj)
+        self.world.trace(f"{self.address} has a bad row of {obj:x}")
+
+    def is_whole(self) -> bool:
+        return super().is_whole() and not self.store.damaged
+
+    def knows(self, obj: int) -> bool:
+        return obj not in self.store.damaged and super().knows(obj)
+
+    def mark_time(self) -> None:
+        super().mark_time()
+        if self.up and (damaged := set(self.store.damaged)):
+            sends = self.replica._repair_damage(self.world.clock.now, self.world.clock.wall_ns(self.skew_s))
+            if not self.store.damaged:
+                self._unsaid |= self.world.oracles.forgotten_with(self.index, damaged)
+            self._conclude(sends)
+
+    def crash(self) -> None:
+        self.world.seen["crashes during repairs"] += self.replica._life.is_repairing()
+        super().crash()
+
+    def _conclude(self, sends):
+        if self._unsaid and self.world.quorums.contains_quorum(self.replica._life._hosts):
+            self.world.oracles.void(self.index, self._unsaid)
+            self._unsaid = frozenset()
+        self.world.seen["repairs held up by siblings"] += bool(self.replica._life.learning._siblings.awaited)
+        super()._conclude(sends)
+
+
+class DamageWorld(DisksWorld):
+    """Such a run."""
+
+    SERVER = Damageable
+
+    def _make_weather(self) -> None:
+        super()._make_weather()
+        self._loses_disks = self._disks.random() < LOSES_DISKS
+        self._damaged_every_s = self._disks.choice(DAMAGED_EVERY_S)
+        self.clock.after(self._damaged_every_s, self._damage_one)
+
+    def _lose_one(self) -> None:
+        if self._loses_disks:
+            super()._lose_one()
+
+    def _damage_one(self) -> None:
+        if not self._faults_on:
+            return
+        server, obj = self._disks.choice(self._forgetful), self._disks.choice(self.objects)
+        lacking = [s for s in self._forgetful if s.is_stopped or obj in self.oracles.forgotten.get(s.index, ())]
+        is_used = len(self.oracles.established[obj]) > 1 or self._disks.random() < self._damaged_every_s
+        if is_used and len(lacking) < self.quorums.t and server.up and server.knows(obj):
+            server.damage(obj)
+            self.seen["rows damaged"] += 1
+            is_hard = len(self.oracles.forgotten) > self.quorums.t and len(self._liars) == self.quorums.b
+            self.seen["damage on more than t servers beside b liars"] += is_hard
+        self._call_truce(self._are_too_many_faulty() and self._disks.random() < self._damaged_every_s)
+        self.clock.after(self._disks.expovariate(1 / self._damaged_every_s), self._damage_one)
