@@ -138,10 +138,10 @@ def test_a_writer_sees_what_its_commit_has_merged(paths):
     here, there = paths
     here.write_bytes(b"..")
     with opened(here) as fd:
-        os.pwrite(fd, b"1", 0)
-        assert os.pread(fd, 9, 0) == b"1."
+        assert os.pread(fd, 9, 0) == b".."
         with opened(there) as other:
             os.pwrite(other, b"2", 1)
+        os.pwrite(fd, b"1", 0)  # any earlier, and the periodic commit could send it with nothing to merge
         os.fsync(fd)
         assert os.pread(fd, 9, 0) == b"12"
 
