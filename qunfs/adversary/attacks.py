@@ -282,20 +282,16 @@ class HoardedLeases(Attack):
         enough = n - self.quorums.q + 1
         if self.wall_ns >= self._stay_until_ns:
             self._first_server += enough
-            self._stay()
         reads = [Operation((obj,), (type_of(obj),), "attr.getattr", 1, pack(None), _READER) for obj in self.files]
         query = Query(tuple(QueryItem(read.objects, (b"",), read.wire) for read in reads))
-        payloads = LeaseRenewal(0, 1.0).pack(), query.pack(self.next_number())
+        payloads = LeaseRenewal(0, self.wall_ns / 1e9).pack(), query.pack(self.next_number())
         return [((self._first_server + place) % n, payload) for place in range(enough) for payload in payloads]
 
     def receive(self, server: int, payload: bytes) -> None:  # noqa: ARG002 - any server's term counts
         """Note a new term, and acknowledge nothing."""
         notice = parse_reply_untrusted(payload)[1] if payload[0] == Type.LEASE_REPLY else None
         if isinstance(notice, LeaseNotice) and notice.term_from > 0:
-            self._stay()
-
-    def _stay(self) -> None:
-        self._stay_until_ns = self.wall_ns + int(TERM_S * 1e9)
+            self._stay_until_ns = int((notice.term_from + TERM_S) * 1e9)
 
 
 class Flood(Attack):

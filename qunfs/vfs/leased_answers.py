@@ -20,7 +20,7 @@ _ALL_SEARCH: Final = 0o111
 
 
 class UserView:
-    """What one user has been told about one version of an object."""
+    """The attributes and names in one user's answers at one version of an object."""
 
     __slots__ = ("_is_whole", "_listed_to", "_may_search", "_names", "attributes")
 

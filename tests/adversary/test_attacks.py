@@ -88,7 +88,7 @@ def test_leases_are_hoarded_at_two_servers_until_they_give_no_more_terms() -> No
             for reply in world.deliver(server, Origin(False, CLIENT, link), payload):
                 attack.receive(server, reply)
     assert [replica.leases.count for replica in world.replicas.values()] == [0, 0, 5, 5, 0, 0]
-    attack.wall_ns += int(TERM_S * 1e9)
+    attack.wall_ns += int(1.01 * TERM_S * 1e9)
     assert {server for server, _ in attack.round()} == {4, 5}
 
 

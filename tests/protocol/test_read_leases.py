@@ -291,6 +291,27 @@ def test_a_hoarder_gets_its_share_of_a_fifth_at_each_replica(cluster, connection
     assert 0 < 6 * waited_s / now < 0.2
 
 
+def _write_beside_a_dead_reader(cluster, obj):
+    dead = Mount(cluster, 2)
+    dead.ask(obj)
+    dead.deaf_to = ALL
+    return cluster.writer.write(obj)
+
+
+def test_a_hoarder_cannot_overdraw_its_burst(cluster):
+    assert 0.5 < sum(_write_beside_a_dead_reader(cluster, obj) for obj in range(60, 90, 6)) < 0.7
+
+
+def test_a_shortened_term_ends_first_at_the_reader(cluster):
+    _write_beside_a_dead_reader(cluster, B)
+    cluster.wait(4)
+    reader = Mount(cluster, 2)
+    reader.lease(A)
+    reader.deaf_to = ALL
+    assert cluster.writer.write(A) < 0.3
+    assert reader.cached(A) is None
+
+
 @pytest.mark.pure
 @pytest.mark.parametrize(("limit", "value"), [("LEASES_MAX", 16), ("_TOTAL_MAX", 32)])
 def test_a_replica_recalls_old_leases_to_stay_within_its_limits(cluster, reader, monkeypatch, limit, value):

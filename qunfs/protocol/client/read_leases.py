@@ -44,7 +44,7 @@ class LeasedVersion:
 
 
 class _Grantor:
-    """What one connection's server has promised."""
+    """The leases and the term that a server has granted on one connection."""
 
     def __init__(self) -> None:
         self.versions: dict[int, bytes] = {}

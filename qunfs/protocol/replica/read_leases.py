@@ -9,7 +9,7 @@ from itertools import islice
 from typing import Final, Generic, TypeVar
 
 from qunfs.protocol.model.messages import LeaseNotice, LeaseRenewal
-from qunfs.protocol.model.read_leases import GRANT, HONOURED_S, LEASES_MAX, precedes
+from qunfs.protocol.model.read_leases import GRANT, HONOURED_S, LEASES_MAX, TERM_S, precedes
 from qunfs.protocol.model.recent_cache import Recent
 from qunfs.protocol.replica.admission import ANY_OBJECT, Rights
 
@@ -27,8 +27,13 @@ _IDLE_S: Final = 600.0
 _SHARE: Final = 0.15
 """Share of the time for which one client may delay updates, summed over all replicas.  A connection gets half."""
 _CONNECTION_BURST_S: Final = 0.1
-_CLIENT_BURST_S: Final = 0.8
-"""It exceeds a connection's burst plus a term, so that one slow mount cannot use it up."""
+_CLIENT_BURST_S: Final = 0.6
+"""Just over one term, because a malevolent client can spend the replicas' bursts one after another."""
+
+
+def _backdated(sent_at: float, honoured_s: float) -> float:
+    """Return the start from which a reader must count a whole term, so that it ends within ``honoured_s``."""
+    return sent_at - TERM_S * (1 - honoured_s / HONOURED_S)
 
 
 class _Budget:
@@ -41,8 +46,8 @@ class _Budget:
     def charge(self, since: float, now: float) -> None:
         self._empty_at = max(self._empty_at, since) + (now - since) / self._share
 
-    def is_left(self, now: float) -> bool:
-        return (self._empty_at - now) * self._share < self._burst_s
+    def left_s(self, now: float) -> float:
+        return self._burst_s - max(0.0, self._empty_at - now) * self._share
 
 
 class _Reader(Generic[_Origin]):
@@ -60,8 +65,9 @@ class _Reader(Generic[_Origin]):
         self.recalls: deque[tuple[int, float, list[int]]] = deque()
         """The recalls that it may not have obeyed yet: the notice's number, the end of the term, and the objects."""
 
-    def has_budget(self, now: float) -> bool:
-        return self.own.is_left(now) and self.shared.is_left(now)
+    def allowed_term_s(self, now: float) -> float:
+        """Return the length of a new term, which the client's budget must cover in full."""
+        return min(HONOURED_S, self.shared.left_s(now)) if self.own.left_s(now) > 0 else 0.0
 
 
 class GrantedLeases(Generic[_Origin]):
@@ -103,11 +109,12 @@ class GrantedLeases(Generic[_Origin]):
         if reader.rights != rights:
             reader.rights = rights
             self._recall(reader, list(reader.objects), now)
-        if not reader.has_budget(now):
+        term_s = reader.allowed_term_s(now)
+        if term_s <= 0:
             self._end_term(reader)
         elif message.sent_at > -math.inf and not reader.is_closed:
-            reader.until, reader.ended_by = now + HONOURED_S, 0
-            self._notify(reader, term_from=message.sent_at)
+            reader.until, reader.ended_by = max(reader.until, now + term_s), 0
+            self._notify(reader, term_from=_backdated(message.sent_at, term_s))
 
     def _end_term(self, reader: _Reader[_Origin]) -> None:
         """Ask a reader to give up the rest of its term."""

@@ -6,7 +6,8 @@ from qunfs.protocol.client import read_leases as held
 from qunfs.protocol.client.read_leases import HeldLeases
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.quorum import ThresholdQuorums
-from qunfs.protocol.replica.read_leases import GrantedLeases, _Reader
+from qunfs.protocol.model.read_leases import HONOURED_S
+from qunfs.protocol.replica.read_leases import GrantedLeases, _backdated, _Reader
 from qunfs.protocol.replica.startup import Beginning
 from qunfs.protocol.replica.state_machine import Replica
 from tests.mutants.mutant import mutant
@@ -171,7 +172,19 @@ def leases_outlast_rights() -> None:
 @mutant("a client's delays are limited", COSTS, f"{TESTS}a_hoarder_gets_its_share_of_a_fifth_at_each_replica[9-256]")
 def only_connections_have_budgets() -> None:
     """Many connections stall all writers."""
-    replace(_Reader.has_budget, lambda self, now: self.own.is_left(now))
+    replace(_Reader.allowed_term_s, lambda self, now: HONOURED_S * (self.own.left_s(now) > 0))
+
+
+@mutant("the budget covers each term", COSTS, f"{TESTS}a_hoarder_cannot_overdraw_its_burst")
+def terms_overdraw_the_budget() -> None:
+    """A hoarder takes one more term at each replica."""
+    replace(_Reader.allowed_term_s, lambda self, now: HONOURED_S * (self.shared.left_s(now) > 0))
+
+
+@mutant("a reader is told of a shorter term", COSTS, f"{TESTS}a_shortened_term_ends_first_at_the_reader")
+def short_terms_look_whole() -> None:
+    """A reader relies on a term that the replicas no longer respect."""
+    replace(_backdated, lambda sent_at, _: sent_at)
 
 
 @mutant(
@@ -179,7 +192,7 @@ def only_connections_have_budgets() -> None:
 )
 def only_clients_have_budgets() -> None:
     """One far mount uses up the budget of all."""
-    replace(_Reader.has_budget, lambda self, now: self.shared.is_left(now))
+    replace(_Reader.allowed_term_s, lambda self, now: min(HONOURED_S, self.shared.left_s(now)))
 
 
 @mutant("a replica's leases are limited", MEMORY, f"{TESTS}a_replica_recalls_old_leases_to_stay_within_its_limits")
