@@ -22,12 +22,12 @@ _ALL_SEARCH: Final = 0o111
 class UserView:
     """The attributes and names in one user's answers at one version of an object."""
 
-    __slots__ = ("_is_whole", "_listed_to", "_may_search", "_names", "attributes")
+    __slots__ = ("_listed_to", "_may_search", "_names", "attributes", "is_whole")
 
     def __init__(self, attributes: fattr3) -> None:
         self.attributes: Final = attributes
         self._names: dict[bytes, int] = {}
-        self._listed_to, self._is_whole = 0, False
+        self._listed_to, self.is_whole = 0, False
         # Otherwise only a lookup proves the permission, because the replicas may map the user to another.
         self._may_search = _is_searchable_by_all(attributes)
 
@@ -35,7 +35,7 @@ class UserView:
         """Return the id or ABSENT that a lookup in this directory would find, or None if that is unknown."""
         if not self._may_search or len(name) > NAME_MAX or name in (b".", b".."):
             return None
-        return self._names.get(name, ABSENT if self._is_whole else None)
+        return self._names.get(name, ABSENT if self.is_whole else None)
 
     def _add(self, method: str, argument: bytes, reply: Reply) -> None:
         if method in ("dir.lookup", "dir.find"):
@@ -45,7 +45,7 @@ class UserView:
             self._names.update((name, obj) for name, obj, _, _ in entries)
             if entries and self._is_listed_to(unpackb(argument)[0]):
                 self._listed_to = max(self._listed_to, entries[-1][3])
-                self._is_whole |= is_last
+                self.is_whole |= is_last
 
     def _is_listed_to(self, cookie: int) -> bool:
         return cookie <= self._listed_to

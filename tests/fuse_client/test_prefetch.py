@@ -297,3 +297,17 @@ async def test_a_soft_mount_outlives_what_it_gives_up_in_the_background(site, au
     assert site.mount.ahead.start(partial(run_concurrently, wait_in_vain, wait_in_vain))
     await trio.sleep(5)
     assert not site.mount.ahead._jobs
+
+
+@pytest.mark.parametrize(
+    ("is_whole", "files", "listed", "fetched"), [(False, 5, 3, 3 * (1 + 5)), (False, 60, 3, 0), (True, 5, 0, 0)]
+)
+async def test_a_walk_fetches_ahead_under_leases_even_from_near_replicas(site, is_whole, files, listed, fetched):
+    site.core.round_trip_s = NEAR_S
+    top = await site.tree(ROOT, b"top", files, (3,))
+    site.mount._files.leased = lambda *_: SimpleNamespace(is_whole=is_whole)
+    entries = await site.list(top)
+    site.core.calls.clear()
+    await site.mount.opendir(entries[b"d0"].st_ino, site.user)
+    await trio.sleep(FAR_S)
+    assert (site.asked()["dir.readdir"], site.asked().total()) == (listed, 1 + listed + fetched)  # 1 for the opendir
