@@ -70,7 +70,7 @@ class Dispatcher:
         """Map from each server on another machine to the bytes that its connection has carried."""
         self._carried_total = 0
         self.excused_s: Final = [0.0] * quorums.n
-        """For each server, the total time for which its transfers have waited for this client's link."""
+        """Total time for which each server's transfers were queued on this client's link."""
         self._gets: dict[bytes, BlockJob] = {}
         """Map from a block's name to the GET that others of the same block follow."""
         self._up: set[int] = set()

@@ -55,6 +55,7 @@ from qunfs.protocol.model.quorum import mask_of
 _UNWRAPPED: Final = "^MOUNT_KILLED|^RESIZE_|start what does not run"
 """Pattern of the lines that scripts look for, which are not wrapped in a pipe."""
 _MOUNTS_SHOWN: Final = 4
+_RESIZE_POLL_S: Final = 0.5
 _RESIZE_PAUSE_S: Final = 15.0
 """How long the pause of a resize may last before it counts as an outage.  Between sites it takes several seconds."""
 
@@ -63,7 +64,7 @@ def _collect_past_pause(cluster: Cluster, client: str | None, seconds: float = 0
     """Return the cluster's state.  Wait out a short pause for a resize, as mounts do."""
     view, until = collect(cluster, client, seconds, probe=probe), time.monotonic() + _RESIZE_PAUSE_S
     while view.resize is not None and verdict(view).health is Health.DOWN and time.monotonic() < until:
-        time.sleep(_RESIZE_PAUSE_S / 30)
+        time.sleep(_RESIZE_POLL_S)
         view = collect(cluster, client, seconds, probe=probe)  # The seal may have come in the middle of the last one.
         if view.resize is not None and view.resize.stage is ResizeStage.COPYING:
             break

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 from qunfs.net.reactor import Reactor
 from qunfs.net.tcp import Traffic
-from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of
+from qunfs.protocol.model.in_flight import usual_time
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
 if TYPE_CHECKING:
     import trio
@@ -62,10 +63,12 @@ def move_on_if_stalled(seconds: float, server: int | None = None) -> Iterator["t
                 monitor._timeouts.discard(timeout)
 
 
-def usual_time(quorums: QuorumSystem, times: Mapping[int, float]) -> float:
-    """Return the longest time that more servers have reached than can be faulty, or 0."""
-    server = completing(quorums.exceeds_faulty, sorted(times, key=times.__getitem__, reverse=True))
-    return 0.0 if server is None else times[server]
+def deadline_for_rest(began: float, seconds: float) -> float:
+    """Return the deadline for the last servers, now that the others have finished.  It is at least ``seconds`` away."""
+    import trio
+
+    now = trio.current_time()
+    return max(now + seconds, began + _SLOWER_MAX * (now - began))
 
 
 class LinkMonitor:

@@ -14,7 +14,7 @@ from qunfs.blocks.encryption import ContentsCipher
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
 from qunfs.driver.registers import open_registers
-from qunfs.driver.timeouts import ROUND_TRIPS, move_on_if_stalled, usual_time
+from qunfs.driver.timeouts import ROUND_TRIPS, move_on_if_stalled
 from qunfs.health import accusations, direct_queries, proofs
 from qunfs.health.probe import run_probe
 from qunfs.health.replicas import CLOSED, SEALED, ClusterStatus, cut_off, require_admitted, suspects, what_is_missing
@@ -24,6 +24,7 @@ from qunfs.net.tls import TlsIdentity
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, QunfsError
+from qunfs.protocol.model.in_flight import usual_time
 from qunfs.protocol.model.protocol_numbers import RESIZING
 from qunfs.snapshots.catalog import SKEW_NS, CatalogEntry, SnapshotHeader, parse_head_untrusted
 from qunfs.snapshots.schedule import JOB as SNAPSHOT

@@ -57,7 +57,7 @@ class Traffic(NamedTuple):
     delivered: int = 0
     """Like ``acknowledged``, but in whole packets, and including those behind a lost one."""
     in_flight: int = 0
-    """What is on its way, except for one packet, whose acknowledgement the peer may be delaying."""
+    """Number of unacknowledged bytes, less one packet, whose acknowledgement the peer may be delaying."""
 
 
 def traffic(sock: socket.socket, written: int = 0) -> Traffic:

@@ -222,7 +222,7 @@ class QuorumRpc:
         self._pings: Recent[int, bool] = Recent(_PINGS_KEPT)
         self.distances = Distances(quorums.t)
         self._timed: list[Phase | None] = [None] * quorums.n
-        """For each server, the phase whose reply measures its distance, even if it comes after the phase's end."""
+        """The phase that is being timed at each server.  Its reply counts even after the phase has ended."""
         self._unexcused: dict[int, float] = {}
         """Map from a server that has used up its delay allowance to the time until which it is contacted last.
 

@@ -5,9 +5,10 @@ and repeating it earlier would only fill the link.  If there is no later request
 """
 
 import math
+from collections.abc import Mapping
 from typing import Final
 
-from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.protocol.model.quorum import QuorumSystem, completing
 
 PING_OBJECT: Final = 1
 """The object that pings ask about.  It need not exist."""
@@ -20,6 +21,12 @@ _WAITS_KEPT: Final = 64
 _SILENT_S: Final = 30.0
 """Silence after which a server's wait no longer excuses others, so that waiting ends even if too many servers hang."""
 _REQUESTS_MAX: Final = 4096
+
+
+def usual_time(quorums: QuorumSystem, times: Mapping[int, float]) -> float:
+    """Return the longest time that more servers have reached than can be faulty, or 0."""
+    server = completing(quorums.exceeds_faulty, sorted(times, key=lambda one: -times[one]))
+    return 0.0 if server is None else times[server]
 
 
 class _Link:
@@ -109,10 +116,5 @@ class InFlight:
 
         The work began at ``since``.  A large reply from one server has no equal meanwhile, so earlier waits count too.
         """
-        servers = 0
-        waits = [(link.wait_s(since, now, is_large), server) for server, link in enumerate(self._links)]
-        for wait_s, server in sorted(waits, reverse=True):
-            servers |= 1 << server
-            if self._quorums.exceeds_faulty(servers):
-                return _SLOWER_MAX * wait_s
-        return 0.0
+        waits = {server: link.wait_s(since, now, is_large) for server, link in enumerate(self._links)}
+        return _SLOWER_MAX * usual_time(self._quorums, waits)
