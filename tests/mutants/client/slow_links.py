@@ -5,7 +5,7 @@ from qunfs.protocol.client.distances import Distances
 from qunfs.protocol.client.quorum_rpc import QuorumRpc
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.model.in_flight import InFlight
-from qunfs.protocol.model.quorum import ThresholdQuorums
+from qunfs.protocol.model.quorum import ThresholdQuorums, completing
 from qunfs.protocol.replica.object_sync import Synchroniser
 from qunfs.protocol.replica.peer_requests import Inquiry
 from tests.mutants.mutant import mutant
@@ -49,7 +49,7 @@ def slow_links_cause_probes() -> None:
 @mutant("t servers cannot set the pace", RULES, f"{TESTS}a_peer_that_trickles_delays_fetches_no_more_than_a_silent_one")
 def the_slowest_sets_the_pace() -> None:
     """A liar that trickles is waited for."""
-    returns(ThresholdQuorums.exceeds_faulty, True, inside=InFlight.allowed_s)
+    returns(ThresholdQuorums.exceeds_faulty, True, inside=completing)
 
 
 @mutant("concurrent fetches use t+1 sources", RULES, f"{BYTES}[syncs]")
