@@ -10,6 +10,7 @@ from qunfs.protocol.model.history import Candidate
 from qunfs.protocol.store.layout import HEADER, key_of
 from tests.simulation.disks import DisksWorld, Forgetful
 from tests.simulation.oracles import Violation
+from tests.simulation.world import World
 
 DAMAGED_EVERY_S: Final = (0.02, 0.1, 0.5)
 LOSES_DISKS: Final = 0.3
@@ -90,3 +91,16 @@ class DamageWorld(DisksWorld):
             self.seen["damage on more than t servers beside b liars"] += is_hard
         self._call_truce(self._are_too_many_faulty() and self._disks.random() < self._damaged_every_s)
         self.clock.after(self._disks.expovariate(1 / self._damaged_every_s), self._damage_one)
+
+    def _calm(self) -> None:
+        """First update each object by itself, as ``qunfs rebuild`` does: operations on several may lack a quorum."""
+        World._calm(self)
+        if len(self.oracles.forgotten) > self.quorums.t:
+            self._call_truce(begins=True)
+            clients, operator = self.clients, self._newcomer()
+            for obj in self.objects:
+                operator.submit("increment" if obj in self.counters else "append", (obj,))
+            self._wait_until(operator.idle, "the updates of single objects are not done")
+            operator.crash()
+            self.clients = clients
+        super()._calm()
