@@ -8,6 +8,7 @@ from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.quorum import ThresholdQuorums
 from qunfs.protocol.model.read_leases import HONOURED_S
 from qunfs.protocol.replica.read_leases import GrantedLeases, _backdated, _Reader
+from qunfs.protocol.replica.replica_rebuild import Learning
 from qunfs.protocol.replica.startup import Beginning
 from qunfs.protocol.replica.state_machine import Replica
 from tests.mutants.mutant import mutant
@@ -132,6 +133,7 @@ def restarts_forget_terms() -> None:
 def rebuilds_forget_terms() -> None:
     """A successor completes an update that its predecessor held up."""
     returns(Beginning._are_leases_over, True)
+    returns(Learning._is_leased, False)
 
 
 @mutant("a closed connection keeps its term", RULES, f"{TESTS}a_closed_connection_keeps_its_term_and_is_then_forgotten")

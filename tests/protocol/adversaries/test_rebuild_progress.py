@@ -18,6 +18,7 @@ from qunfs.protocol.model.history import (
 )
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
+    TOMBSTONE,
     QueryItem,
     Recall,
     RecallReply,
@@ -310,7 +311,8 @@ def test_what_all_have_accepted_is_learnt_though_each_has_another_base() -> None
     assert stage.is_whole(5)
 
 
-def test_a_server_learns_from_slow_ones_where_a_liar_does_without_everything() -> None:
+@pytest.mark.parametrize("claim", [b"", TOMBSTONE], ids=["damaged", "reaped"])
+def test_a_server_learns_from_slow_ones_where_a_liar_does_without_everything(claim) -> None:
     """Nine servers, one of two faulty ones lies, and says at once that it does without any object.  The seven that are
     well make a quorum, but one of them takes 0.4 s to reply: server 8 waits for no more than 0.25 s, asks again, and
     counts no reply to what it has asked before.  It never learns anything.
@@ -325,7 +327,7 @@ def test_a_server_learns_from_slow_ones_where_a_liar_does_without_everything() -
         if payload[0] != Type.RECALL_REPLY or sender not in (0, 7) or payload in arrived:
             return payload
         if sender == 0:
-            return RecallReply(True, ((A, b""),)).pack(number_untrusted(payload))
+            return RecallReply(True, ((A, claim),)).pack(number_untrusted(payload))
         late.append((stage.now + 0.4, payload))
         return None
 
