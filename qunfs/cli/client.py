@@ -150,6 +150,7 @@ def add(
     from qunfs.admin.membership_changes import require_newest
     from qunfs.admin.volumes import make_volume
     from qunfs.cluster import Client, config_updates, load
+    from qunfs.cluster.model import is_keeper
 
     directory, name = directory_and(first, second)
     allowed: dict[str, Any] = {"rights": rights.value, "squash": squash.value}
@@ -168,6 +169,8 @@ def add(
         allowed["volume"] = make_volume(cluster, volume, Client(0, name, b"", **allowed), say)
     cluster = config_updates.add_client(directory, name, **allowed)
     _apply_change(cluster, f"client {name} is added")
+    if is_keeper(cluster.client(name)):
+        say(f"{name} is an admin client, which can read, change and delete every file; see --help for restrictions")
     where = shlex.quote(str(directory))
     say(f"next: qunfs mount {where} M --client {name}; for another machine: qunfs bundle {where} --client {name}")
 
@@ -208,6 +211,10 @@ def remove(first: First, second: Second = None) -> None:
     require_newest(directory)
     cluster = config_updates.remove_client(directory, name)
     _apply_change(cluster, f"client {name} is removed")
+    if cluster.replicates_contents:
+        say(
+            f"{name} still knows the contents key, which cannot be changed: keep the servers' disks and backups from it"
+        )
     for record in mounts.records(cluster):
         if record.client == name:
             end = f"qunfs umount -z {shlex.quote(record.mountpoint)}"

@@ -78,6 +78,7 @@ class Handshake:
         "_second",
         "_socket",
         "_step",
+        "caller",
         "deadline",
         "dialled",
         "has_connected",
@@ -91,6 +92,8 @@ class Handshake:
         """Create the handshake.  The owner has the clock and enforces ``deadline``.  ``local`` means a Unix socket."""
         self.deadline = deadline
         self.dialled = dialled
+        self.caller = "this machine"
+        """Where an inbound connection comes from, for the log."""
         self.local = local
         self.over = self.has_connected = False
         self._peer: Peer | None = None
@@ -108,6 +111,8 @@ class Handshake:
     def accept(self, sock: socket.socket) -> None:
         """Start the handshake on an accepted socket."""
         try:
+            if not self.local:
+                self.caller = sock.getpeername()[0]
             self._adopt(sock, RECEIVE)
         except OSError as error:
             sock.close()

@@ -36,13 +36,15 @@ from qunfs.net.handshake import Dialled, Handshake
 from qunfs.net.limits import DEFAULT_NETWORK_LIMITS, NetworkLimits
 from qunfs.net.listeners import TcpListeners
 from qunfs.net.tcp import Traffic
-from qunfs.net.tls import Peer, PeerDirectory, TlsChannel, TlsIdentity, make_contexts
+from qunfs.net.tls import UNKNOWN_CERTIFICATE, Peer, PeerDirectory, TlsChannel, TlsIdentity, make_contexts
 from qunfs.net.unix_sockets import LocalListener, call_locally, is_trusted
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 
 _log = logging.getLogger(__name__)
 
 _EVENTS_MAX: Final = 1024
+_WARN_EVERY_S: Final = 60.0
+"""Minimum interval between warnings about unknown certificates, which anyone on the network can cause."""
 TOO_MANY: Final = "too many connections"
 LOOK_S: Final = 0.4
 """Interval between checks for connections stalled by a network outage (:mod:`qunfs.net.tcp`).
@@ -115,7 +117,7 @@ class Reactor:
         self._looked_up: SimpleQueue[tuple[Handshake, Sequence[Address], str]] = SimpleQueue()
         self._addresses: dict[Dialled, Sequence[Address]] = {}
         """The last DNS result for each target, used when a network outage delays the name server too."""
-        self._next_stall_check = 0.0
+        self._next_stall_check = self._next_warning = 0.0
         self._polling = False
         self._closing = self._closed = False
         self._wake_lock = threading.Lock()
@@ -338,6 +340,11 @@ class Reactor:
         if handshake.dialled is None:
             self.strangers_refused += 1
             _log.debug("refused a connection: %s", reason)
+            if UNKNOWN_CERTIFICATE in reason and self._clock() >= self._next_warning:
+                self._next_warning = self._clock() + _WARN_EVERY_S
+                _log.warning(
+                    "refused a certificate from %s: it is not, or no longer, in cluster.toml", handshake.caller
+                )
         elif handshake.local and not self._closing and self._clock() < handshake.deadline:
             _log.info("%s refuses a local connection: %s", handshake.dialled.peer, reason)
             self._dial_tcp(handshake.dialled)

@@ -18,10 +18,13 @@ from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 
 _READ_BYTES: Final = 16 * 1024
 """Maximum plaintext of one TLS record (RFC 8446 section 5.1).  SSL_read never returns more at once."""
+_NO_CHECK_TIME: Final = 0x200000
+"""OpenSSL's X509_V_FLAG_NO_CHECK_TIME.  Certificates are pinned, so their dates could only shut out a wrong clock."""
 
-
+UNKNOWN_CERTIFICATE: Final = "certificate verify failed"
+"""Part of the reason for a failed handshake, if the peer's certificate is not pinned."""
 _USUAL_CAUSES: Final = {
-    "certificate verify failed": " (its keys are not those that cluster.toml names here)",
+    UNKNOWN_CERTIFICATE: " (its keys are not those that cluster.toml names here)",
     "tlsv1 alert unknown ca": " (its cluster.toml does not name the keys of this machine)",
 }
 """Map from an OpenSSL error to its usual cause, which is appended to the message."""
@@ -98,6 +101,7 @@ def make_contexts(identity: TlsIdentity, peers: PeerDirectory) -> tuple[ssl.SSLC
     for context in (dialling, accepting):
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.verify_mode = ssl.CERT_REQUIRED
+        context.verify_flags |= _NO_CHECK_TIME
         try:
             # Pass a password, or OpenSSL would prompt for one on the terminal.
             context.load_cert_chain(identity.certificate, identity.key, password="")

@@ -2,11 +2,13 @@
 
 import socket
 import ssl
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 
 from qunfs.cluster import Cluster
+from qunfs.net import certificates
 from qunfs.net.frames import frame_header
 from qunfs.net.limits import NetworkLimits
 from qunfs.net.tls import Peer, PeerDirectory, TlsChannel, TlsIdentity, make_contexts
@@ -37,6 +39,29 @@ def test_an_unknown_certificate_is_refused(bench: Any, other_cluster: Cluster) -
     bench.until(lambda: stranger.dial_failures and server.reactor.strangers_refused, stranger, server)
     assert "TLS: tlsv1 alert unknown ca" in stranger.dial_failures[0][1]
     assert stranger.connected == server.connected == server.closed == []
+
+
+def test_unknown_certificates_are_logged_once_a_minute(bench: Any, other_cluster: Cluster, caplog: Any) -> None:
+    server = bench.server(0)
+    stranger = bench.node(other_cluster.client_tls(), peers=bench.cluster.peers)
+    for count, (seconds, lines) in enumerate([(0, 1), (59, 1), (2, 2)], start=1):
+        bench.now += seconds
+        stranger.reactor.dial(server.peer, "127.0.0.1", bench.ports[server.peer])
+        bench.until(lambda count=count: server.reactor.strangers_refused == count, stranger, server)
+        assert [one.args for one in caplog.records if one.levelname == "WARNING"] == [("127.0.0.1",)] * lines
+
+
+def test_the_dates_of_a_pinned_certificate_do_not_matter(tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(certificates, "_NOT_BEFORE", datetime(9000, 1, 1, tzinfo=UTC))
+    certificate, key = certificates.self_signed("early")
+    (path := tmp_path / "both.pem").write_text(certificate + key)
+    peer, der = Peer("server", 0), ssl.PEM_cert_to_DER_cert(certificate)
+    dialling, accepting = make_contexts(TlsIdentity(peer, path, path), PeerDirectory({peer: der}))
+    client, server = TlsChannel(dialling, accepting=False), TlsChannel(accepting, accepting=True)
+    for _ in range(2):
+        client.handshake_untrusted(server.outgoing())
+        server.handshake_untrusted(client.outgoing())
+    assert client.peer_certificate() == server.peer_certificate() == der
 
 
 def test_a_certificate_signed_with_a_members_key_is_refused(bench: Any, tmp_path: Any) -> None:
