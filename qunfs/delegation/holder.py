@@ -27,7 +27,7 @@ from qunfs.protocol.client.update import update
 from qunfs.protocol.client.update_batching import as_member
 from qunfs.protocol.model.errors import BytesLost, QunfsError
 from qunfs.protocol.model.lease import TAKE
-from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
+from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits, is_misdated
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Credentials, Registry
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem
@@ -421,6 +421,8 @@ class Holder(CachingClient):
 
     def is_fresh(self, stored_ns: int) -> bool:
         """Return whether a commit whose blocks were stored at ``stored_ns`` may still be sent. 0 means no commit."""
+        if is_misdated(stored_ns, self.wall_ns):  # The clock was set back, so the blocks may have any age.
+            return False
         return not stored_ns or self.wall_ns - stored_ns <= self.fresh_ns
 
     def _chain_ended(self, chain: Call, completion: Completion, began: float) -> None:

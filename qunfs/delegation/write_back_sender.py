@@ -1,6 +1,7 @@
 """Decide when to send the write-back queue, and handle the outcome of each batch of updates (a *chain*)."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 import msgpack
@@ -43,6 +44,8 @@ class Sender:
     def __init__(self, backlog: Backlog, session: bytes, n: int, tell: Callable[[str], None]) -> None:
         self._backlog, self._session, self.n, self._log = backlog, session, n, tell
         self._is_sending = False
+        self._has_not_run = False
+        """True if the next batch is one that the replicas have refused beyond doubt."""
         self._retry_at = self._sent_at = self._chain_s = 0.0
         self.obstacle: QunfsError | None = None
         """The error that blocks the queue until it is fixed: full disks, a wrong clock or an unwritable journal."""
@@ -82,7 +85,9 @@ class Sender:
             self._put_off(
                 JournalUnwritable("the journal in the contents folder cannot be written: check its disk"), now
             )
-        self._is_sending, self._sent_at = call is not None, now
+        elif self._has_not_run:
+            call = replace(call, is_first_try=True)
+        self._is_sending, self._sent_at, self._has_not_run = call is not None, now, False
         return call
 
     def again(self) -> None:
@@ -111,6 +116,7 @@ class Sender:
                 backlog.finish(0)
             elif cause.is_right_now and call.since > wall_ns:
                 backlog.backdate(wall_ns)
+                self._has_not_run = cause is error
             self._put_off(cause, now)
             return False
         self.obstacle = None

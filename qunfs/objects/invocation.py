@@ -15,6 +15,7 @@ from qunfs.objects.registry import REGISTRY
 from qunfs.objects.state import AFTER_RECEIPT_ROWS, ATTRIBUTES_ROW, RECEIPTS_ROW, Attributes, unpack_attributes
 from qunfs.objects.unlinked_files import end_unless_claimed
 from qunfs.protocol.model.lease import MARK_KEY
+from qunfs.protocol.model.limits import is_misdated
 from qunfs.protocol.model.operation import (
     FIRST_ROW,
     TYPE_KEY,
@@ -24,6 +25,7 @@ from qunfs.protocol.model.operation import (
     ObjectView,
 )
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import PRESENT_MTIMES
 
 _OK: Final = int(nfsstat3.NFS3_OK)
 _DIRECTORY_TYPE: Final = DIRECTORY_TYPE.encode()
@@ -44,9 +46,12 @@ Before = tuple[int, int, int]
 class Node:
     """A file or directory that a method has opened.  Changed attributes are written back when the method returns."""
 
-    __slots__ = ("attributes", "before", "obj", "removed", "row", "view")
+    __slots__ = ("_protocol", "attributes", "before", "obj", "removed", "row", "view")
 
-    def __init__(self, obj: int, view: ObjectView, row: bytes | None, attributes: Attributes) -> None:
+    def __init__(
+        self, obj: int, view: ObjectView, row: bytes | None, attributes: Attributes, protocol: int = 0
+    ) -> None:
+        self._protocol = protocol
         self.obj = obj
         self.view = view
         self.row = row
@@ -62,9 +67,16 @@ class Node:
         self.attributes.ctime = ctime if ctime > now else now
 
     def modify(self, now: int) -> None:
-        """Record a change of the contents: advance ctime, and set mtime to the same value."""
+        """Record a change of the contents: advance ctime, and set mtime to the same value.
+
+        A ctime that a wrong clock has left in the future must keep growing, for caches.  mtime then advances by itself.
+        """
         self.touch(now)
-        self.attributes.mtime = self.attributes.ctime
+        attributes = self.attributes
+        if self._protocol >= PRESENT_MTIMES and is_misdated(attributes.ctime, now):
+            attributes.mtime = now if is_misdated(attributes.mtime, now) else max(now, attributes.mtime + 1)
+        else:
+            attributes.mtime = attributes.ctime
 
     def remove(self) -> None:
         """Mark the object as permanently removed.  Its replication metadata stays until a tombstone replaces it."""
@@ -142,7 +154,7 @@ class Invocation:
             row = view.get(ATTRIBUTES_ROW)
             if row is None or not is_valid(obj):
                 raise Refusal(nfsstat3.NFS3ERR_STALE)
-            node = self._nodes[obj] = Node(obj, view, row, unpack_attributes(row))
+            node = self._nodes[obj] = Node(obj, view, row, unpack_attributes(row), self.protocol)
         return node
 
     def fresh(self, obj: int, attributes: Attributes) -> Node:
@@ -162,7 +174,7 @@ class Invocation:
         view.put(TYPE_KEY, _DIRECTORY_TYPE if attributes.is_directory else _ATTRIBUTES_TYPE)
         if self.lease:
             view.put(MARK_KEY, self.lease)
-        node = self._nodes[obj] = Node(obj, view, None, attributes)
+        node = self._nodes[obj] = Node(obj, view, None, attributes, self.protocol)
         return node
 
     def changed(self, result: object) -> bytes:

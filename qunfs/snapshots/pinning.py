@@ -98,7 +98,12 @@ class SnapshotPinner:
 
         async def ask(server: int, share: list[bytes]) -> None:
             await self._admit(server)
-            for name, has in zip(share, await self._blocks.pin(server, share, until_ns, self._retain), strict=True):
+            try:
+                pinned = await self._blocks.pin(server, share, until_ns, self._retain)
+            except PermissionError:  # A server also forbids a date that is beyond keep_max by its own clock.
+                require_right_clock((await self._blocks.condition(server)).now_ns)
+                raise
+            for name, has in zip(share, pinned, strict=True):
                 if has:
                     found[name].add(server)
 

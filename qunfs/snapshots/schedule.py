@@ -63,4 +63,4 @@ def changed_at(cluster: Cluster) -> float:
 def is_missed(cluster: Cluster, newest_s: float, now: float, up_s: float) -> bool:
     """Return whether three periods have passed without a snapshot, although upkeep has had time to take one."""
     within_s = _MISSED_PERIODS * period_s(cluster)
-    return now > newest_s + within_s and min(up_s, now - changed_at(cluster)) > min(within_s, _FIRST_WITHIN_S)
+    return now > newest_s + within_s and min(up_s, abs(now - changed_at(cluster))) > min(within_s, _FIRST_WITHIN_S)

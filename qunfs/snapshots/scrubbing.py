@@ -255,7 +255,8 @@ class _SnapshotScrubber:
 
     def _expiry_of(self, snapshot: Snapshot, margin_s: int = 0) -> int:
         """Return a snapshot's expiry time, capped by ``keep_max``, which may have been lowered since it was taken."""
-        latest_ns = time.time_ns() + int(self._holders.blocks.cluster.times.keep_max_s * 1e9)
+        now_ns = max(time.time_ns(), self._catalog.now_ns)  # A clock that is behind must not shorten the pins.
+        latest_ns = now_ns + int(self._holders.blocks.cluster.times.keep_max_s * 1e9)
         return min(snapshot.until_ns + margin_s * 10**9, latest_ns)
 
 

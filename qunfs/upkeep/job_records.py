@@ -17,7 +17,7 @@ import trio
 from qunfs.cluster.model import is_keeper
 from qunfs.driver.registers import Registers
 from qunfs.upkeep import notices
-from qunfs.upkeep.schedule import JobRecord, minute_or, period_s
+from qunfs.upkeep.schedule import UNKNOWN_RUNNER, JobRecord, minute_or, period_s
 
 _SHAPE: Final = {"since": int, "has_run": bool, "took_s": int, "failures": int, "trouble": str, "runner": str}
 _RACE_S: Final = 2.0
@@ -49,7 +49,7 @@ async def read(registers: Registers, job: str) -> JobRecord | None:
     if not notice or not is_keeper(registers.cluster.client(notice["client"])):
         # Treat an invalid record as if a run had stalled long ago, so that the job is due at once.  Otherwise any
         # client could defer it for ever.
-        return JobRecord(int(time.time()), runner="?")
+        return JobRecord(int(time.time()), runner=UNKNOWN_RUNNER)
     record = JobRecord(at=notice["at"], **{name: notice[name] for name in _SHAPE})
     record = record._replace(since=min(record.since, record.at + 1), trouble=_publishable(record.trouble))
     if record.trouble != notice["trouble"] and is_keeper(registers.principal):
@@ -99,7 +99,7 @@ async def claim(registers: Registers, job: str, client: str, every_s: float) -> 
     await trio.sleep(min(_RACE_S, every_s / 4))
     record = await current(registers, job, client)
     # A record that is still due is no competitor's claim: any client can write an old signed record back.
-    return record, record.runner in (runner, "?") or record.due(every_s) <= began
+    return record, record.runner == runner or record.due(every_s) <= began
 
 
 @asynccontextmanager

@@ -82,7 +82,8 @@ async def collect(core: QuClient, folder: Path, grace_s: float) -> int:
                     await trio.Path(path).unlink(missing_ok=True)
                     deleted += 1
                 elif obj in old or len(new) < _MARKS_MAX:
-                    new[obj] = old.get(obj, math.ceil(time.time()))
+                    now = math.ceil(time.time())
+                    new[obj] = min(now, old.get(obj, now))  # A clock that was ahead may have dated the mark.
             await trio.sleep(min(1.0, _PAUSE_RATIO * (trio.current_time() - began)))
     await trio.to_thread.run_sync(_write_marks, folder, new)
     return deleted

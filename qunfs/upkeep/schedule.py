@@ -6,6 +6,8 @@ from typing import Final, NamedTuple
 from qunfs.cluster.model import Cluster, is_keeper
 
 JOBS: Final = ("gc", "scrub")
+UNKNOWN_RUNNER: Final = "?"
+"""The ``runner`` of a record that replaces a forged or future-dated one.  Its job is due at once."""
 _MINUTE_S: Final = 60.0
 _LATE_PERIODS: Final = 3
 _HURRIED_S: Final = 30.0
@@ -30,6 +32,8 @@ class JobRecord(NamedTuple):
 
     def due(self, every_s: float) -> float:
         """Return the time at which the next run is due.  Failed runs are retried with exponential backoff."""
+        if self.runner == UNKNOWN_RUNNER:
+            return 0.0
         if self.runner:
             return self.at + _LATE_PERIODS * minute_or(every_s)
         if self.failures:
@@ -56,7 +60,8 @@ class JobRecord(NamedTuple):
         # Quick runs that keep failing would extend the backoff for ever, so the first run of each period is full.
         if self.failures and (now - self.since) // every_s > max(0, self.at - self.took_s - self.since) // every_s:
             return True
-        return self.due(every_s) <= now and (self.since + every_s <= now or not self.at)
+        is_unknown = not self.at or self.runner == UNKNOWN_RUNNER
+        return self.due(every_s) <= now and (self.since + every_s <= now or is_unknown)
 
     def late(self, every_s: float) -> float:
         """Return the time after which the lack of a successful run counts as a fault."""
@@ -64,7 +69,7 @@ class JobRecord(NamedTuple):
 
     def after(self, began: float, now: float, trouble: str) -> "JobRecord":
         """Return the record as updated for a finished run.  ``trouble`` is empty if the run succeeded."""
-        ended, took_s = math.ceil(now), math.ceil(now - began)
+        ended, took_s = math.ceil(now), max(0, math.ceil(now - began))
         if trouble:
             return self._replace(at=ended, took_s=took_s, failures=self.failures + 1, trouble=trouble, runner="")
         return JobRecord(ended, ended, has_run=True, took_s=took_s)

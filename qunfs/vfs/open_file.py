@@ -24,6 +24,7 @@ import trio
 from qunfs.blocks.draft import FileDraft
 from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.types import fattr3, nfsstat3
+from qunfs.protocol.model.limits import is_misdated
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.cheap_lock import CheapLock
 from qunfs.vfs.content_store import end_of, shorten, unmark
@@ -291,7 +292,8 @@ class OpenFile:
 
         ``step_ns`` is added to the mtime to make it differ from other clients' timestamps.
         """
-        before = max(0 if self.attributes is None else self.attributes.ctime, self.mtime if self.dirty else 0)
+        ctime = 0 if self.attributes is None else self.attributes.ctime
+        before = self._last_change(ctime, self.mtime if self.dirty else 0, mtime)
         self.changes += 1
         self.dirty = True
         self.writer = writer
@@ -299,7 +301,14 @@ class OpenFile:
 
     def note_merge(self, ctime: int, now_ns: int) -> None:
         """Advance the mtime after merging with another client's commit, so that caches and make(1) notice."""
-        self.mtime = max(now_ns, WALL.after(max(ctime, self.mtime)))
+        self.mtime = max(now_ns, WALL.after(self._last_change(ctime, self.mtime, now_ns)))
+
+    def _last_change(self, ctime: int, written: int, now_ns: int) -> int:
+        """Return the time that a new mtime must exceed, ignoring those that a wrong clock has left in the future."""
+        if not is_misdated(latest := max(ctime, written), now_ns):
+            return latest
+        times = (0, ctime, written, 0 if self.attributes is None else self.attributes.mtime)
+        return max(time for time in times if not is_misdated(time, max(now_ns, WALL.now())))
 
     def note_append(self, halved: bool) -> None:
         """Wake a commit that awaits the rest of an append that the kernel split.  ``halved``: more may follow."""

@@ -84,3 +84,8 @@ def test_an_attempt_that_has_lost_a_race_leaves_no_doubt(stage: DelegationHarnes
 def test_an_argument_that_replicas_would_not_read_is_not_sent(stage: DelegationHarness) -> None:
     error = stage.other.end(stage.other.begin(replace(INCREMENT, argument=bytes(65537)))).error
     assert (type(error), stage.other.counters["method"]) == (OperationRefused, 0)
+
+
+def test_blocks_that_were_stored_in_the_far_future_may_have_any_age(stage: DelegationHarness) -> None:
+    client = stage.other.client
+    assert [client.is_fresh(client.wall_ns + seconds * 10**9) for seconds in (60, 86400)] == [True, False]

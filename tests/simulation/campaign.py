@@ -31,6 +31,7 @@ _WORKLOADS: Final = {
     "siege": 1,
     "locks": 1,
     "outages": 1,
+    "clocks": 1,
     "resizes": 1,
     "mirrors": 1,
     "volumes": 1,
@@ -38,7 +39,7 @@ _WORKLOADS: Final = {
     "damage": 1,
 }
 """Both with their shares of the seeds: a siege takes as long as some twenty other runs."""
-APART: Final = ("locks", "outages", "resizes", "mirrors", "volumes", "boots", "damage")
+APART: Final = ("locks", "outages", "resizes", "mirrors", "volumes", "boots", "damage", "clocks")
 """Workloads that try rules above the protocol, or too many faults: a campaign has them only if it is asked to."""
 JUDGED_FROM: Final = 800
 """In a campaign of so many runs every lie must have taken effect.  In a shorter one it may not, by chance."""

@@ -16,6 +16,7 @@ from typing import Final, Self
 from qunfs.base.garbage_collection import collect_rarely
 from tests.simulation.boots import BootsWorld
 from tests.simulation.burials import with_burials
+from tests.simulation.clocks import ClocksWorld
 from tests.simulation.damage import DamageWorld
 from tests.simulation.delegations import DelegationsWorld
 from tests.simulation.disks import DisksWorld
@@ -51,6 +52,7 @@ WORKLOADS: Final[dict[str, Callable[..., World | ResizeWorld]]] = {
     "read-leases": with_read_leases,
     "locks": LocksWorld,
     "outages": OutagesWorld,
+    "clocks": ClocksWorld,
     "resizes": ResizeWorld,
     "mirrors": MirrorWorld,
     "volumes": VolumesWorld,

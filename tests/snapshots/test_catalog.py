@@ -93,6 +93,7 @@ def test_the_longest_rule_that_is_due_decides(tmp_path) -> None:
     now = time.time() + DAY
     assert [schedule.is_missed(made, now - hours * HOUR, now, DAY) for hours in (2.9, 3.1)] == [False, True]
     assert not schedule.is_missed(made, 0, now, 60)
+    assert schedule.is_missed(made, 0, now - 9 * DAY, DAY), "although cluster.toml is dated in the future"
 
 
 @pytest.mark.full

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from contextlib import closing, suppress
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -390,6 +391,26 @@ async def test_drop_of_the_oldest_is_refused_with_a_wrong_clock(servers: Servers
     servers.behind_ns[:] = [8 * DAY_NS] * servers.cluster.n
     with pytest.raises(LocalError, match="clock"):
         await prepare_drop(servers, old)
+
+
+async def test_a_scrub_whose_pins_are_refused_for_their_date_names_the_clock(servers: Servers) -> None:
+    await servers.take()
+    servers.behind_ns[:] = [2000 * DAY_NS] * servers.cluster.n
+    with pytest.raises(LocalError, match="clock"):
+        await servers.scrub()
+
+
+async def test_a_scrub_with_a_clock_that_is_behind_pins_for_the_whole_time(servers: Servers, monkeypatch) -> None:
+    snapshot, dates = await servers.take(), []
+
+    async def note(_client: str, _server: int, request: Request) -> None:
+        if (request.kind, request.detail) == (messages.QUESTION, Verb.PIN):
+            dates.append(request.time_ns)
+
+    servers.before = note
+    monkeypatch.setattr(scrubbing, "time", SimpleNamespace(time_ns=lambda: DAY_NS))
+    await servers.scrub()
+    assert min(dates) >= snapshot.until_ns
 
 
 async def due_keep_s(servers: Servers, later_s: float) -> float:

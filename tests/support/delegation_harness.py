@@ -57,6 +57,10 @@ class DelegationHarness(Harness):
         self.clock.after(seconds, lambda: over.append(True))
         self.until(lambda: over, seconds + 1)
 
+    def set_clocks(self, ahead_s: float) -> None:
+        """Put the wall clocks of all machines ahead of the right time."""
+        self.clock.wrong_by_s = ahead_s
+
     def bury(self) -> None:
         """Let the replicas close, and then bury, what is due."""
         for _ in range(2):

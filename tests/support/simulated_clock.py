@@ -15,6 +15,8 @@ class Clock:
 
     def __init__(self) -> None:
         self.now = 0.0
+        self.wrong_by_s = 0.0
+        """How far the wall clocks of all machines are ahead."""
         self.events = 0
         self._queue: list[tuple[float, int, Action]] = []
         self._scheduled = 0
@@ -40,4 +42,4 @@ class Clock:
 
     def wall_ns(self, skew_s: float = 0.0) -> int:
         """The wall clock of a machine whose clock is off by so much."""
-        return WALL_ORIGIN_NS + int((self.now + skew_s) * 1e9)
+        return WALL_ORIGIN_NS + int((self.now + self.wrong_by_s + skew_s) * 1e9)

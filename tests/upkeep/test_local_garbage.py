@@ -29,7 +29,7 @@ def test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file(
             os.close(store.create(obj))
         await user.service.remove(SUPERUSER, ROOT, b"removed")
         (tmp_path / local_garbage.MARKS).write_bytes(b"\xff damaged\n")
-        for later_s, deleted in ((0, 0), (50, 0), (110, 1), (999, 0)):
+        for later_s, deleted in ((10**7, 0), (0, 0), (50, 0), (110, 1), (999, 0)):
             monkeypatch.setattr(local_garbage.time, "time", lambda later_s=later_s: now() + later_s)
             assert await local_garbage.collect(user.survey.core, tmp_path, 100) == deleted
         assert [name for name, obj in ids.items() if store.has(obj)] == [b"kept", b"never created"]

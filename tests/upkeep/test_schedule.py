@@ -10,7 +10,7 @@ from qunfs.cluster.times import parse_times
 from qunfs.health.problems import verdict
 from qunfs.health.view import PublishedRecords
 from qunfs.protocol.model.errors import LocalError
-from qunfs.upkeep.schedule import JobRecord, jobs_on
+from qunfs.upkeep.schedule import UNKNOWN_RUNNER, JobRecord, jobs_on
 from tests.support import health_views as views
 
 DAY = 86400
@@ -57,3 +57,13 @@ def test_only_periods_can_be_off(tmp_path: Path) -> None:
     assert jobs_on(loaded) == ["scrub"]
     with pytest.raises(LocalError, match="gc_grace must be"):
         parse_times("gc_grace=off")
+
+
+def test_a_check_that_replaces_a_future_record_does_not_put_off_the_job() -> None:
+    record = JobRecord(DAY, at=DAY, runner=UNKNOWN_RUNNER)
+    assert record.due(DAY) <= DAY
+    assert record.is_full_due(DAY, DAY)
+
+
+def test_a_run_during_which_the_clock_is_set_back_takes_no_time() -> None:
+    assert JobRecord(0).after(9 * DAY, DAY, "").took_s == 0

@@ -2,11 +2,13 @@
 
 import errno
 import os
+import time
 
 import pytest
 
 from qunfs.vfs.errors import StatusError
-from tests.vfs.steps import at_replicas
+from qunfs.vfs.inodes import relatime_due
+from tests.vfs.steps import at_replicas, written
 
 pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 
@@ -129,3 +131,21 @@ async def test_a_name_waits_for_mapped_pages(mount, mapped):
     handles = await two_written(one, mapped=mapped)
     await one.io.commit_mapped()
     assert await sizes(one, handles) == [4 * mapped] * 2
+
+
+async def test_writes_have_the_present_time_after_a_clock_was_ahead(start):
+    one, day = start(), 86400 * 10**9
+    now = time.time_ns() + day
+    one.core.state.now = now + 365 * day
+    obj, handle = await written(one)
+    one.core.state.now = now
+    for _ in range(2):
+        before = await at_replicas(one, obj)
+        await one.io.write(handle, 0, b"data")
+        shown = one.files.seen_here(before)
+        await one.io.sync_all()
+        after = await at_replicas(one, obj)
+        assert now <= shown.mtime == after.mtime < now + day
+        assert before.ctime < shown.ctime == after.ctime
+        assert before.mtime != after.mtime
+    assert not relatime_due(after._replace(atime=after.mtime + 1), after.mtime + 2)

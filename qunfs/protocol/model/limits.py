@@ -157,3 +157,10 @@ class Limits:
 
 
 DEFAULT_LIMITS = Limits()
+
+_CLOCKS_APART_NS = 2 * DEFAULT_LIMITS.client_time_window_ns
+
+
+def is_misdated(time_ns: int, now_ns: int) -> bool:
+    """Return whether a stored time is further ahead of ``now_ns`` than the clocks of admitted clients can differ."""
+    return time_ns - now_ns > _CLOCKS_APART_NS

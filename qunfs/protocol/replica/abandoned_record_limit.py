@@ -12,7 +12,7 @@ import msgpack
 
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import ZERO_HISTORY, ZERO_TIMESTAMP, ObjectHistorySet, ReplicaHistory
-from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.limits import DEFAULT_LIMITS, is_misdated
 from qunfs.protocol.model.operation import Registry
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem
@@ -71,10 +71,12 @@ class AbandonedRecordLimit:
                 if not self._fills(obj, changes.get(obj)) and not self._is_used(view):
                     littered.append(obj)
             elif obj in self._charged and self._fills(obj, changes.get(obj)):
+                self.refresh(wall_ns)
                 self._charge(self._charged.pop(obj), -1, wall_ns // 1_000_000)
         naming = self._registry.naming_rows
         if not littered or any(key[:1] in naming for view in changes.values() for key in view.writes):
             return True
+        self.refresh(wall_ns)
         now = wall_ns // 1_000_000
         if self._charge(request.client, 0, now).paid_at - now > (ALLOWANCE - 1) * _EVERY_MS:
             return False
@@ -84,6 +86,13 @@ class AbandonedRecordLimit:
         while len(self._charged) > _REFUNDABLE:
             del self._charged[next(iter(self._charged))]
         return True
+
+    def refresh(self, wall_ns: int) -> None:
+        """Clear the debts that were dated while the clock was far ahead, which would look like the largest possible."""
+        now = wall_ns // 1_000_000
+        for client, account in self._accounts.items():
+            if is_misdated((account.paid_at - ALLOWANCE * _EVERY_MS) * 1_000_000, wall_ns):
+                self._accounts[client] = _AbandonedIdAccount(account.objects, now, now)
 
     def told(self) -> list[tuple[int, int, int]]:
         """Return (client, number of ids that it left empty, time in ns until which to warn) for each client."""

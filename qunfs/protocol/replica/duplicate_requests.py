@@ -73,10 +73,13 @@ def recall(home: ObjectView, key: bytes, entry: bytes | None, operation: Operati
         if last == operation.sequence:
             return Code.OK, entry[_HEAD_BYTES:]
         return (Code.STALE, b"") if last > operation.sequence else None
-    horizon = _horizon(home, _horizon_key(key, operation.lasting))
-    if operation.since // 1000 <= horizon:
-        return Code.FORGOTTEN, _STAMP.pack((horizon + 1) * 1000)
-    return None
+    earliest = earliest_since(home, key, operation.lasting)
+    return (Code.FORGOTTEN, _STAMP.pack(earliest)) if operation.since < earliest else None
+
+
+def earliest_since(home: ObjectView, key: bytes, lasting: bool) -> int:
+    """Return the lowest ``since`` with which an update counts as new, if its session has no entry."""
+    return (_horizon(home, _horizon_key(key, lasting)) + 1) * 1000
 
 
 def remember(

@@ -105,6 +105,7 @@ from qunfs.protocol.replica.change_feed_replies import changed_rows, news_of
 from qunfs.protocol.replica.common_clock import CommonClock
 from qunfs.protocol.replica.contention_queue import ContentionQueue, Waiter
 from qunfs.protocol.replica.culling import invalid_in
+from qunfs.protocol.replica.duplicate_requests import earliest_since, key_of
 from qunfs.protocol.replica.execution import run_update
 from qunfs.protocol.replica.full_disk import DiskRationing
 from qunfs.protocol.replica.growth_limit import GrowthLimit
@@ -497,6 +498,7 @@ class Replica:
     def sweep(self, now: float, wall_ns: int) -> list[Send]:
         """Refresh the growth limits, free unused leases, and start repairs and reaping.  Call this every second."""
         self.growth.refresh(wall_ns)
+        self._litter.refresh(wall_ns)
         self._burial.begin_what_is_due(self.limits, now)
         self.leases.sweep(now)
         return self._repair_damage(now, wall_ns) + self._lease_output(now, wall_ns) + self._bury(now, wall_ns)
@@ -725,7 +727,8 @@ class Replica:
         if not can_be_remembered(request.operation):
             return UpdateReply(Status.REFUSED, answer=b"an update needs a home object and a sequence number")
         age_ns = self._registry.age_ns(request.operation, wall_ns)
-        if not in_time(request.operation, wall_ns, self.limits) or is_overdue(age_ns, self.limits):
+        since = request.operation.since  # Its bound depends on the session object, so _method checks it.
+        if not in_time(request.operation, wall_ns, self.limits, since) or is_overdue(age_ns, self.limits):
             return UpdateReply(Status.TIME, answer=b"%d" % wall_ns)
         return None
 
@@ -793,6 +796,12 @@ class Replica:
         volume = self._rights[origin.principal].volume
         if volume and leaves_volume(volume, operation, views, self._registry):
             return UpdateReply(Status.REFUSED, answer=b"this client is confined to a volume")
+        if operation.since > operation.client_time:
+            # Clocks that were ahead may have left the horizon in the future, and a new update must be able to pass it.
+            home, key = views.get(operation.home), key_of(request.client, operation.session)
+            earliest = 0 if home is None else earliest_since(home, key, operation.lasting)
+            if not in_time(operation, wall_ns, self.limits, earliest):
+                return UpdateReply(Status.TIME, answer=b"%d" % wall_ns)
         volume_of, volumes = self._registry.volume_of, {}
         if self.growth.clients and not volume and volume_of is not None:  # A removal deletes the row that tells.
             volumes = {obj: volume_of(obj, view) for obj, view in views.items()}

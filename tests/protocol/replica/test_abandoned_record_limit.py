@@ -169,3 +169,12 @@ def test_status_names_a_client_on_the_word_of_two_replicas_for_a_while(monkeypat
     assert littering_lines(cluster, named())[1].endswith("qunfs client remove c guest")
     stage.now += 86400
     assert named() == {}
+
+
+def test_a_clock_that_was_far_ahead_leaves_no_debt(stage):
+    stage.set_clocks(365 * 86400)
+    _taken(stage, WAYS["void"], [1], servers=(0, 1))
+    stage.set_clocks(0)
+    assert _taken(stage, WAYS["void"], range(2, 30)) == FEW
+    stage.replicas[1].sweep(stage.now, stage.wall_ns)
+    assert [until < stage.wall_ns for _, _, until in stage.replicas[1].status()["litter"]] == [True]

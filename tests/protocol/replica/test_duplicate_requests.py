@@ -331,6 +331,38 @@ def test_all_clocks_may_be_set_back_together():
     _require_arrival(stage, holder)
 
 
+def _stage_with_a_future_horizon(first=INCREMENT):
+    stage = DelegationHarness()
+    actor = Actor(stage, 1)
+    stage.set_clocks(365 * 86400)
+    actor.end(actor.begin(first))
+    stage.now += 31 * 86400
+    assert stage.other.end(stage.other.begin(INCREMENT)).result == pack(2)
+    stage.set_clocks(0)
+    return stage, actor
+
+
+def test_an_update_passes_a_horizon_that_wrong_clocks_have_left_in_the_future():
+    stage, actor = _stage_with_a_future_horizon()
+    assert [one.end(one.begin(INCREMENT)).result for one in (actor, Actor(stage, 1))] == [pack(3), pack(4)]
+
+
+def test_such_a_horizon_lets_nothing_run_twice_and_admits_no_later_time():
+    numbered = replace(INCREMENT, session=b"s" * 16, sequence=1)
+    stage, actor = _stage_with_a_future_horizon(numbered)
+    assert isinstance(actor.end(actor.begin(numbered)).error, OutcomeUnknown)
+    horizon = stage.wall_ns + (365 - 31) * DAY
+    for one, since in ((actor, horizon + MINUTE), (stage.other, horizon - MINUTE)):
+        assert isinstance(one.end(one.begin(replace(numbered, is_first_try=True, since=since))).error, WrongClock)
+
+
+def test_what_is_queued_when_clocks_are_corrected_passes_such_a_horizon():
+    stage, holder = _holder_with_a_horizon()
+    assert holder.knows(chmod(DIR + 12, 0o700))
+    stage.set_clocks(-365 * 86400)
+    _require_arrival(stage, holder)
+
+
 def _require_arrival(stage, holder):
     stage.wait(5)
     assert (holder.flush().error, holder.client.sender.refused) == (None, 0), holder.log

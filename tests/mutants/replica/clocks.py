@@ -1,0 +1,152 @@
+"""Broken recovery from wrong clocks."""
+
+from qunfs.delegation import holder, write_back_sender
+from qunfs.net import tls
+from qunfs.objects import invocation
+from qunfs.protocol.replica import abandoned_record_limit, admission
+from qunfs.snapshots import pinning
+from qunfs.snapshots.scrubbing import _SnapshotScrubber
+from qunfs.upkeep import local_garbage
+from qunfs.upkeep.schedule import JobRecord
+from qunfs.vfs import files, inodes, open_file
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import wrap
+
+ONCE = "docs/internals/protocol.md, exactly once"
+WHERE = "docs/internals/protocol.md, corrected clocks"
+OLD = "tests/protocol/replica/test_duplicate_requests.py::test_"
+MTIME = "tests/objects/test_invocation.py::test_mtime_leaves_the_far_future_and_both_times_keep_changing"
+WRITES = "tests/vfs/test_commits.py::test_writes_have_the_present_time_after_a_clock_was_ahead"
+SCRUBS = "tests/snapshots/test_intruder_servers.py::test_a_scrub_"
+
+
+def _never(*_: int) -> bool:
+    return False
+
+
+@mutant(
+    "since may pass the horizon", ONCE, f"{OLD}an_update_passes_a_horizon_that_wrong_clocks_have_left_in_the_future"
+)
+def future_horizons_block_updates() -> None:
+    """A directory stays unwritable for a year."""
+    wrap(admission.in_time, lambda real, operation, wall_ns, limits, _: real(operation, wall_ns, limits))
+
+
+@mutant("but only just", ONCE, f"{OLD}such_a_horizon_lets_nothing_run_twice_and_admits_no_later_time")
+def horizons_can_be_pushed_ahead() -> None:
+    """A client moves its horizon ahead step by step, and has its answers kept for ever."""
+    wrap(admission.in_time, lambda real, op, wall_ns, limits, since: real(op, wall_ns, limits, since + 10**12))
+
+
+@mutant("a refused chain has not run", ONCE, f"{OLD}what_is_queued_when_clocks_are_corrected_passes_such_a_horizon")
+def backdated_chains_are_in_doubt() -> None:
+    """The correction of the clocks loses acknowledged updates."""
+    write_back_sender.replace = lambda call, **_: call
+
+
+@mutant("mtime leaves the future", WHERE, MTIME)
+def mtime_follows_a_future_ctime() -> None:
+    """A directory's mtime stays in the future."""
+    invocation.is_misdated = _never
+
+
+@mutant("from protocol 16", WHERE, MTIME)
+def mtime_returns_in_any_protocol() -> None:
+    """Replicas of two releases compute different versions."""
+    invocation.PRESENT_MTIMES = 0
+
+
+@mutant("a write has the present time", WHERE, WRITES)
+def writes_follow_a_future_ctime() -> None:
+    """A file's mtime stays in the future."""
+    open_file.is_misdated = _never
+
+
+@mutant("a write changes ctime at once", WHERE, WRITES)
+def future_ctimes_wait_for_the_commit() -> None:
+    """A file seems to change when it is closed."""
+    files.is_misdated = _never
+
+
+@mutant("a future ctime is no recent change", WHERE, WRITES)
+def future_ctimes_renew_atime() -> None:
+    """Each read of a file costs an update."""
+    inodes.is_misdated = _never
+
+
+@mutant(
+    "future blocks are stored again",
+    WHERE,
+    "tests/delegation/test_outcomes.py::test_blocks_that_were_stored_in_the_far_future_may_have_any_age",
+)
+def future_blocks_stay_fresh() -> None:
+    """A queued commit names blocks that gc has deleted."""
+    holder.is_misdated = _never
+
+
+@mutant(
+    "future debts are cleared",
+    WHERE,
+    "tests/protocol/replica/test_abandoned_record_limit.py::test_a_clock_that_was_far_ahead_leaves_no_debt",
+)
+def future_debts_stay() -> None:
+    """Status advises removing a correct client."""
+    abandoned_record_limit.is_misdated = _never
+
+
+@mutant(
+    "a job with a future record is due",
+    WHERE,
+    "tests/upkeep/test_schedule.py::test_a_check_that_replaces_a_future_record_does_not_put_off_the_job",
+)
+def checks_put_off_jobs() -> None:
+    """The check stays UNKNOWN after a round of upkeep."""
+    wrap(JobRecord.due, lambda real, self, every_s: real(self._replace(runner=self.runner and "other"), every_s))
+
+
+@mutant(
+    "future marks are dated anew",
+    WHERE,
+    "tests/upkeep/test_local_garbage.py::test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file",
+    quick=False,
+)
+def future_marks_keep_local_garbage() -> None:
+    """The contents of removed files stay for a year."""
+    local_garbage.min = lambda _, second: second
+
+
+@mutant(
+    "a refused date names the clock",
+    WHERE,
+    f"{SCRUBS}whose_pins_are_refused_for_their_date_names_the_clock",
+    quick=False,
+)
+def refused_pins_blame_rights() -> None:
+    """The operator looks for a fault in cluster.toml."""
+    pinning.require_right_clock = _never
+
+
+@mutant(
+    "pins last by the servers' clocks",
+    WHERE,
+    f"{SCRUBS}with_a_clock_that_is_behind_pins_for_the_whole_time",
+    quick=False,
+)
+def slow_clocks_shorten_pins() -> None:
+    """A scrub reports success, and its new copies are not pinned."""
+
+    def expiry_of(real, self, *rest):
+        self._catalog.now_ns = 0
+        return real(self, *rest)
+
+    wrap(_SnapshotScrubber._expiry_of, expiry_of)
+
+
+@mutant(
+    "dates of certificates are ignored",
+    WHERE,
+    "tests/net/test_tls.py::test_the_dates_of_a_pinned_certificate_do_not_matter",
+)
+def certificates_have_dates() -> None:
+    """A machine that starts in 1970 is told that its keys are wrong."""
+    tls._NO_CHECK_TIME = 0

@@ -1,0 +1,15 @@
+"""Everything works again once wrong clocks are corrected."""
+
+import pytest
+
+from tests.simulation.plans import clean
+from tests.simulation.tally import PATHS
+from tests.simulation.world import Plan
+
+pytestmark = pytest.mark.full
+
+
+@pytest.mark.parametrize("seeds", [range(3), pytest.param(range(3, 60), marks=pytest.mark.long)], ids=["few", "many"])
+def test_seeds_break_no_rule(seeds: range) -> None:
+    total = clean([Plan(seed, 1, workload="clocks") for seed in seeds]).total
+    assert [path for path in PATHS["clocks"] if not total[path]] == []
