@@ -63,14 +63,6 @@ def move_on_if_stalled(seconds: float, server: int | None = None) -> Iterator["t
                 monitor._timeouts.discard(timeout)
 
 
-def deadline_for_rest(began: float, seconds: float) -> float:
-    """Return the deadline for the last servers, now that the others have finished.  It is at least ``seconds`` away."""
-    import trio
-
-    now = trio.current_time()
-    return max(now + seconds, began + _SLOWER_MAX * (now - began))
-
-
 class LinkMonitor:
     """A measure of how slow a client's servers and links are at present, which extends that client's timeouts."""
 

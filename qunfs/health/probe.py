@@ -14,7 +14,7 @@ from qunfs.cluster import Client, Cluster
 from qunfs.cluster.credentials import credentials_of, missing_volume
 from qunfs.cluster.model import is_keeper
 from qunfs.driver.client import QuClient, open_client
-from qunfs.driver.timeouts import deadline_for_rest, move_on_if_stalled
+from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.health import proofs
 from qunfs.health.replicas import cause_of, require_admitted
 from qunfs.health.view import ProbeResult
@@ -25,6 +25,7 @@ from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError, NoRoom
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call
 from qunfs.protocol.model.quorum import mask_of
+from qunfs.scan.stragglers import deadline_for_rest
 
 COUNTER: Final = RESERVED_MAX
 """Id of the counter object that all health probes increment.  Each temporary file would leave records behind."""

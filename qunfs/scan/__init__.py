@@ -7,5 +7,6 @@ There are two ways to find objects.  Read walk.py first.
 * ``Census`` (object_lists.py) merges and compares the object lists of the individual replicas.  With its results,
   lagging.py updates replicas that are behind, and abandoned_records.py attributes abandoned records to clients.
 
-replica_status.py parses a replica's status report, and throttle.py throttles long scans.
+replica_status.py parses a replica's status report, throttle.py throttles long scans, and stragglers.py bounds the wait
+for the last servers.
 """

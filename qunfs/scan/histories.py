@@ -9,7 +9,6 @@ from typing import Final, Protocol
 
 import trio
 
-from qunfs.driver.timeouts import deadline_for_rest
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory
@@ -17,6 +16,7 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, Reply
 from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
+from qunfs.scan.stragglers import deadline_for_rest
 
 PATIENCE_S: Final = 10.0
 """Timeout for one request to a replica, after which a stopped or overloaded replica is skipped."""

@@ -10,7 +10,6 @@ from typing import Final
 
 import trio
 
-from qunfs.driver.timeouts import deadline_for_rest
 from qunfs.objects.ids import COUNTER_TYPE, TOPOLOGY, is_valid, type_of
 from qunfs.own_types.ids import OWN_TYPE, is_own
 from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, Removed, WrongType
@@ -21,6 +20,7 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 from qunfs.scan.histories import TOGETHER, Replicas, histories_of
 from qunfs.scan.object_lists import Census
+from qunfs.scan.stragglers import deadline_for_rest
 from qunfs.scan.walk import SUPERUSER
 
 _AT_ONCE: Final = 16

@@ -3,9 +3,10 @@
 import math
 
 from qunfs.driver.base import ClientNetworkDriver
-from qunfs.driver.timeouts import LinkMonitor, deadline_for_rest
+from qunfs.driver.timeouts import LinkMonitor
 from qunfs.protocol.model.in_flight import usual_time
 from qunfs.protocol.model.quorum import ThresholdQuorums
+from qunfs.scan.stragglers import deadline_for_rest
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
