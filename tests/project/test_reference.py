@@ -29,30 +29,21 @@ def generated(tmp_path_factory):
 
 @pytest.mark.quick
 def test_the_generated_pages_are_current(generated):
-    assert set(generated) == {"commands.md", "bench-commands.md", "metrics.md"}
+    assert set(generated) == {"commands.md", "metrics.md"}
     stale = [name for name, text in generated.items() if (REFERENCE / name).read_text() != text]
     assert not stale, "run: .venv/bin/python scripts/build-reference"
 
 
-def test_each_option_and_exit_code_is_in_its_section_or_in_the_shared_list(generated):
-    """Of the benchmarks, only ``compare`` has a section.  The others' options are in their manual pages."""
+@pytest.mark.quick
+def test_each_command_has_its_description_an_example_and_its_own_options(generated):
+    page = generated["commands.md"].replace("&lt;", "<").replace(r"\*", "*").replace("qunfs:VERSION", IMAGE)
     for command in outline().walk():
-        is_benchmark = command.path.startswith("qunfs bench")
-        page = generated["bench-commands.md" if is_benchmark else "commands.md"]
-        page = page.replace("&lt;", "<").replace(r"\*", "*").replace("qunfs:VERSION", IMAGE)
-        if is_benchmark and command.name != "compare":
-            assert command.commands or f"| `{command.name}` | {command.summary} |" in page
-            continue
-        section = page.partition(f"`{command.path} {command.usage}`")[2].partition("\n#")[0]
-        shared = page.partition("## Shared arguments")[2].partition("\n## qunfs")[0]
-        named = "".join(re.findall(r"^\[Shared\].*", section, re.MULTILINE))
-        for parameter in command.arguments + command.options:
-            if "--help" not in parameter.names:
-                heading = f"`{parameter.heading}`"
-                item = f"* {heading}: {' '.join(parameter.text.split())}\n"
-                assert item in (shared if heading in named else section), command.path
-        codes = " ".join(command.text.partition("Exit codes:")[2].partition("\n\n")[0].split())
-        assert codes.replace(" (one line says why)", "").replace(", 2 wrong usage", "") in section, command.path
+        section = page.partition(f"# {command.path}\n")[2].partition("\n#")[0]
+        assert command.path in section.partition("Example:\n\n```")[2].partition("```")[0], command.path
+        parameters = [each for each in command.arguments + command.options if "--help" not in each.names]
+        expected = command.text.replace("\b", "").splitlines() + [f"`{p.heading}`: {p.text}" for p in parameters]
+        flowing = " ".join(section.split())
+        assert [text for text in expected if " ".join(text.split()) not in flowing] == [], command.path
 
 
 @cache
