@@ -40,8 +40,7 @@ def require_may_start_empty(loaded: Cluster, empty: Sequence[int]) -> list[int]:
         if not lost:
             return []
         if time.monotonic() > until or not status.those(lambda one: one.is_starting):
-            unfit = {*rebuilding(status), *status.those(lambda one: one.count("damaged_objects"))}
-            require_spare(loaded, lost, sorted(unfit - set(lost)))
+            require_spare(loaded, lost, sorted(set(rebuilding(status)) - set(lost)))
             return lost
         time.sleep(0.2)
 
@@ -54,7 +53,7 @@ def require_spare(loaded: Cluster, fresh: Sequence[int], others: Sequence[int]) 
     if others:
         raise LocalError(
             f"{who} cannot start empty now: {named('server', others)} {'is' if len(others) == 1 else 'are'} down, "
-            f"starting or rebuilding, or damaged, {limit}; see: qunfs status {shlex.quote(str(loaded.directory))}"
+            f"starting or rebuilding, {limit}; see: qunfs status {shlex.quote(str(loaded.directory))}"
         )
     raise LocalError(
         f"{who} {'has' if len(fresh) == 1 else 'have'} no data any more, {limit}: bring the data back if "

@@ -11,13 +11,14 @@ import trio
 
 from qunfs.admin.empty_start import require_may_start_empty, require_redundancy
 from qunfs.admin.servers import start
+from qunfs.base.formatting import counted
 from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient
 from qunfs.health import stop_safety
 from qunfs.health.collect import collect_servers
 from qunfs.health.replicas import progress
-from qunfs.host import disks, processes, systemd_units
+from qunfs.host import disks, processes, serve_options, systemd_units
 from qunfs.protocol.model.errors import LocalError, StorageError
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.scan.abandoned_records import AbandonedRecords
@@ -28,34 +29,49 @@ LOOK_S: Final = 0.3
 SILENT_S_MAX: Final = 30.0
 """Time after which a server that does not reply is no longer waited for."""
 FILES_DELETED: Final = "server {} runs on files that were deleted; for the remedy, see: qunfs status DIR"
+_NOT_REPAIRED: Final = (
+    "server {} cannot repair {}; if qunfs status DIR has no other remedy, too few servers have them, so salvage "
+    "the rest: qunfs down DIR && qunfs dump DIR FILE --salvage"
+)
 
 
 def discard(cluster: Cluster, server: int, force: bool) -> Path | None:
     """Stop a server and move its data aside.  Return the new path, or None if it had no data.  Raises LocalError."""
     if not cluster.is_here(server):
         raise LocalError(f"server {server} is not on this machine: run the same command on its machine")
-    require_redundancy(cluster, server)
-    disks.require_present(cluster, *disks.directories_of(cluster, server))
-    require_own_data(cluster, server)
     with processes.maintenance_lock(cluster):
+        require_may_discard(cluster, server, force)
         if force:
-            # Check now, or the start would be refused only after the data is gone.
-            require_may_start_empty(cluster, [server])
             systemd_units.stop(cluster, [server])
         else:
             _stop_if_spare(cluster, server)
         return set_data_aside(cluster, server)
 
 
+def require_may_discard(cluster: Cluster, server: int, force: bool, keeps_disks: bool = True) -> None:
+    """Raise LocalError if a server could not start again without its data.  Not even ``--force`` overrides this.
+
+    Unless ``force`` is true, the other servers are left to the caller's stricter check.
+    """
+    require_redundancy(cluster, server)
+    if keeps_disks:
+        disks.require_present(cluster, *disks.directories_of(cluster, server))
+    require_own_data(cluster, server)
+    if force:
+        require_may_start_empty(cluster, [server])
+
+
 def _stop_if_spare(cluster: Cluster, server: int) -> None:
     """Stop a server if the others can rebuild it.  Otherwise leave it running, and raise LocalError."""
     stop_safety.require(view := collect_servers(cluster), stop_safety.Action.REBUILD, server)
-    options = processes.options_of(processes.replica_pid(cluster, server) or 0) or []
+    options = serve_options.adopt(cluster, server)
     if not systemd_units.stop(cluster, [server]) or server in view.status.those(lambda one: one.has_deleted_files):
         return  # It already counted as faulty.
     # Commands on several machines may all pass the first check, but the last to stop its server sees the others.
-    if found := stop_safety.obstacles(collect_servers(cluster), stop_safety.Action.REBUILD, server):
-        start(cluster, [server], [option for option in options if option != "--accept-loss"], lambda _: None)
+    known = {(one.code, one.server) for one in stop_safety.faults(view, stop_safety.Action.REBUILD)}
+    found = stop_safety.obstacles(collect_servers(cluster), stop_safety.Action.REBUILD, server)
+    if found := [one for one in found if (one.code, one.server) not in known]:
+        start(cluster, [server], options, lambda _: None)
         raise LocalError(
             f"server {server} was restarted with its data, because another went down meanwhile "
             f"({stop_safety.describe(found)}); rebuild one server at a time"
@@ -92,6 +108,7 @@ async def await_ready(
     Return the number of objects rebuilt, and for each client the number of objects with updates that it has abandoned.
     """
     rebuilt, heard = 0, trio.current_time()
+    damaged, changed = 0, heard
     litter, others = AbandonedRecords(core, quorums), [other for other in range(quorums.n) if other != server]
     while True:
         if (answer := await core.server_status(server, SILENT_S_MAX)) is None:
@@ -99,8 +116,17 @@ async def await_ready(
                 raise LocalError(f"server {server} does not answer: start it, or see its log")
         elif (status := ReplicaStatus(answer)).has_deleted_files:
             raise LocalError(FILES_DELETED.format(server))
-        elif status.is_ready:
+        elif status.is_ready and not status.count("damaged_objects"):
             return rebuilt, litter.by_client()
+        elif status.is_ready:
+            heard = trio.current_time()
+            if damaged != status.count("damaged_objects"):
+                damaged, changed = int(status.count("damaged_objects")), heard
+            if not status.repairs_itself or heard - changed > SILENT_S_MAX:
+                raise LocalError(_NOT_REPAIRED.format(server, counted(damaged, "damaged object")))
+            show(f"server {server} is repairing {counted(damaged, 'object')}")
+            with trio.move_on_after(SILENT_S_MAX):
+                await refresh(core, status.unsettled, lambda _done, _of: None)
         else:
             heard, rebuilt = trio.current_time(), max(rebuilt, int(status.count("objects_learnt")))
             show(progress(server, status))

@@ -4,7 +4,6 @@ Replicas may lie about themselves and about clients.  A lying replica can delay 
 but it can neither hide an old client nor invent one.
 """
 
-import os
 import shlex
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -14,7 +13,6 @@ from qunfs.admin.membership_changes import require_newest_of
 from qunfs.admin.servers import of_this_machine, running_here, start
 from qunfs.base.formatting import named
 from qunfs.cluster import Cluster
-from qunfs.cluster.model import LISTEN, TCP_ONLY
 from qunfs.driver.base import REDIAL_MAX_S
 from qunfs.health import stop_safety
 from qunfs.health.codes import Problem
@@ -22,15 +20,13 @@ from qunfs.health.collect import collect_servers
 from qunfs.health.direct_queries import keys_here, status_as
 from qunfs.health.replicas import OTHER_RELEASE, ClusterStatus, is_upgrading, protocol_of
 from qunfs.health.view import ClusterView
-from qunfs.host import log_file, processes, systemd_units
-from qunfs.native import PURE
+from qunfs.host import disks, processes, serve_options, systemd_units
 from qunfs.net.version_negotiation import RELEASE
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 from qunfs.protocol.model.quorum import mask_of
 
 _POLL_S: Final = 0.3
-_VARIABLES_KEPT: Final = (LISTEN, TCP_ONLY, PURE, log_file.LIMIT_VARIABLE)
 
 
 class ConnectedProgram(NamedTuple):
@@ -162,7 +158,7 @@ class RollingRestart:
                 raise LocalError(f"server {server} is not on this machine; choose from {', '.join(map(str, here))}")
             if server not in running:
                 raise LocalError(f"server {server} is not running; first start it: qunfs up {self._directory}")
-            self._options(server)
+            self._require_restartable(server)
         collect_servers(self._cluster, self._client)  # Fail now if this release cannot serve the cluster's protocol.
         return servers
 
@@ -180,11 +176,8 @@ class RollingRestart:
 
     def stop(self, server: int) -> list[str]:
         """Stop a server, adopt its environment variables, and return the options with which to start it again."""
-        options, pid = self._options(server), processes.replica_pid(self._cluster, server) or 0
-        for name in _VARIABLES_KEPT:
-            os.environ.pop(name, None)
-            if (value := processes.variable_of(pid, name)) is not None:
-                os.environ[name] = value
+        self._require_restartable(server)
+        options = serve_options.adopt(self._cluster, server)
         self._show(f"server {server} restarts")
         systemd_units.stop(self._cluster, [server])
         return options
@@ -197,8 +190,7 @@ class RollingRestart:
             start(self._cluster, [server], options, lambda _: None, self._warn)
             release = self.await_back(server).status.replicas[server].release
         except LocalError as error:
-            listen = ["--listen", os.environ[LISTEN]] if os.environ.get(LISTEN) else []
-            again = f"qunfs up {self._directory} {shlex.join([*options, *listen])}".strip()
+            again = serve_options.up_command(self._cluster, options)
             first = f"{renew}; then " if systemd_units.are_installed(self._cluster) else ""
             raise LocalError(
                 f"{error}; no further server was stopped. Until --finish, you can go back with the old release: {first}"
@@ -209,17 +201,14 @@ class RollingRestart:
                 f"server {server} has come back with {release}, since its unit names another installation; run: {renew}"
             )
 
-    def _options(self, server: int) -> list[str]:
-        """Return the options with which to restart a server.  ``--accept-loss`` is dropped: it applies to one start."""
-        if systemd_units.are_installed(self._cluster):
-            return []
+    def _require_restartable(self, server: int) -> None:
+        disks.require_present(self._cluster, self._cluster.data_directory(server))
         options = processes.options_of(processes.replica_pid(self._cluster, server) or 0)
-        if options is None:
+        if options is None and not systemd_units.are_installed(self._cluster):
             raise LocalError(
                 f"server {server} was started neither by qunfs up nor by its unit; restart it in your own way, "
                 f"between two runs of: qunfs upgrade {self._directory} --wait"
             )
-        return [option for option in options if option != "--accept-loss"]
 
     def _await(self, failure: str, obstacles: Callable[[ClusterView], list[Problem]]) -> ClusterView:
         """Poll the cluster until ``obstacles`` returns none, and return that view.  Raises LocalError on timeout."""

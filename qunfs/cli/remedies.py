@@ -1,6 +1,6 @@
 """Reduce a cluster's problems to their causes, and give each a command that works as printed.
 
-This is for text only.  JSON and ``status --check`` keep every problem, with the general remedy of its code.
+This is for text only.  JSON and ``status --check`` keep every problem, with a more general remedy.
 """
 
 import os
@@ -13,10 +13,10 @@ from qunfs.admin.servers import upkeep_pid
 from qunfs.admin.upgrade import RunningReleases, next_step
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks.messages import Status
+from qunfs.health.advice import checked
 from qunfs.health.codes import Code, Problem
 from qunfs.health.problems import problems
 from qunfs.health.replicas import OTHER_RELEASE, REMEDIES, newest, what_is_missing
-from qunfs.health.stop_safety import Action, obstacles
 from qunfs.health.view import ClusterView, advice_for
 from qunfs.host import processes, systemd_units, thread_status
 from qunfs.net.version_negotiation import RELEASE
@@ -40,11 +40,17 @@ def causes(view: ClusterView) -> list[Problem]:
     if Code.RESIZE_PAUSED in codes:
         return found[:1]
     return [
-        replace(one, detail=_detail(view, one), remedy=advice_for(view.client, _remedy(view, one)))
+        _with_command(view, one)
         for one in map(_with_disk_errors, found)
         if codes.isdisjoint(_FOLLOWS_FROM.get(one.code, ()))
         and not (one.code is Code.BLOCK_SERVER_DOWN and one.server in silent)
     ]
+
+
+def _with_command(view: ClusterView, one: Problem) -> Problem:
+    one = checked(view, replace(one, detail=_detail(view, one), remedy=advice_for(view.client, _remedy(view, one))))
+    dump = f"qunfs dump {shlex.quote(str(view.cluster.directory))} "
+    return replace(one, remedy=one.remedy.replace(dump + "FILE", dump + time.strftime("rescue-%Y%m%d-%H%M%S.dump")))
 
 
 def _with_disk_errors(one: Problem) -> Problem:
@@ -67,9 +73,11 @@ def _remedy(view: ClusterView, one: Problem) -> str:
     cluster, server = view.cluster, one.server or 0
     where, is_here, cause = shlex.quote(str(cluster.directory)), cluster.is_here(server), view.status.cause(server)
     run, rebuild = "run" if is_here else "run on its machine", f"qunfs rebuild {where} --server {server}"
-    dump = f"qunfs dump {where} {time.strftime('rescue-%Y%m%d-%H%M%S.dump')}"
+    dump = f"qunfs dump {where} FILE"
     row = view.rows[server] if view.rows else {}
     match one.code:
+        case Code.REPLICA_DOWN if server in view.missing_disks:
+            pass
         case Code.REPLICA_DOWN if "lacks_data" in row and not what_is_missing(view.status):
             return f"its data is gone; if its disk is only unmounted, mount it first; run: {rebuild}"
         case Code.REPLICA_DOWN if cause == "time-out" and row.get("pid"):
@@ -78,13 +86,13 @@ def _remedy(view: ClusterView, one: Problem) -> str:
             return f"nothing listens at its address; {run}: qunfs up {where}"
         case Code.BLOCK_SERVER_DOWN if one.summary.endswith("time-out") and (pid := block_pid(cluster, server)):
             return _for_silent_process(pid, where)
-        case Code.DATA_DELETED if obstacles(view, Action.REBUILD, server):
-            return f"do not restart it; its rebuild must wait for the other problems; save the names now: {dump}"
         case Code.DATA_DELETED:
             return f"restart no server yet; to save the names and rebuild it, {run}: {dump} && {rebuild} --from-nothing"
-        case Code.DATA_DAMAGED | Code.SERVER_LIES:
-            intruder = "after a break-in, see qunfs server replace --help; otherwise " * (one.code is Code.SERVER_LIES)
-            return f"{intruder}check its disk, and {run}: {rebuild} --from-nothing"
+        case Code.DATA_DAMAGED if one.remedy.endswith("--from-nothing"):
+            return f"check its disk, and {run}: {rebuild} --from-nothing"
+        case Code.SERVER_LIES:
+            intruder = "after a break-in, see qunfs server replace --help"
+            return f"{intruder}; otherwise check its disk, and {run}: {rebuild} --from-nothing"
         case Code.DISK_FULL | Code.DISK_SPACE_LOW if is_here:
             data = cluster.data_directory(server).resolve()
             disk = shlex.quote(str(next(filter(os.path.ismount, (data, *data.parents)))))
@@ -109,7 +117,7 @@ def _remedy(view: ClusterView, one: Problem) -> str:
                 return f"unmount it, and then mount it as before: {umount}"
             mount = f"qunfs mount {where} {shlex.quote(record.mountpoint)} --client {record.client}"
             return f"mount it again, adding any -o options that it had: {umount}; {mount}"
-    return one.remedy.replace(f"qunfs dump {where} FILE", dump)
+    return one.remedy
 
 
 def _for_silent_process(pid: int, where: str) -> str:

@@ -31,9 +31,10 @@ from qunfs.cli.replica_view import (
 )
 from qunfs.cli.text_layout import columns, tell, tell_whole
 from qunfs.cluster import Cluster, load
+from qunfs.health.advice import advised, failing_to_start
 from qunfs.health.codes import Problem
 from qunfs.health.collect import collect
-from qunfs.health.problems import Health, problems, verdict
+from qunfs.health.problems import Health, verdict
 from qunfs.health.replicas import (
     NOT_RUNNING,
     ClusterStatus,
@@ -54,6 +55,7 @@ from qunfs.protocol.model.quorum import mask_of
 
 _UNWRAPPED: Final = "^MOUNT_KILLED|^RESIZE_|start what does not run"
 """Pattern of the lines that scripts look for, which are not wrapped in a pipe."""
+_SEE_STATUS: Final = "not all servers can start; see: qunfs status DIR"
 _MOUNTS_SHOWN: Final = 4
 _RESIZE_POLL_S: Final = 0.5
 _RESIZE_PAUSE_S: Final = 15.0
@@ -78,9 +80,9 @@ def tell_verdict(directory: Path, client: str | None, seconds: float, as_json: b
     try:
         asker = (cluster := load(directory)).client(client)
         view = _collect_past_pause(cluster, client, seconds, probe=True)
-        found, (health, summary, lines) = problems(view), verdict(view)
+        health, summary, lines = verdict(view, found := advised(view))
         if health is Health.DOWN and any(row["state"] == NOT_RUNNING for row in view.rows):
-            advice = [_how_to_start(view)]
+            advice = [_SEE_STATUS if failing_to_start(view) else _how_to_start(view)]
     except Exception as error:  # Even a bug must not exit with 1, which means "degraded, but working".
         if not is_expected(error):
             traceback.print_exception(error)
@@ -100,7 +102,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool, verbose: bool =
     with ProgressLine() as line:
         line.show_on_terminal("querying the replicas")
         view = _collect_past_pause(load(directory), client)
-    cluster, status, found = view.cluster, view.status, problems(view)
+    cluster, status, found = view.cluster, view.status, advised(view)
     contents = ContentsStatus(cluster, client, view) if cluster.replicates_contents else None
     records, abandoned = view.mounts, [record for record, _ in view.killed_mounts]
     waiting, behind, litter = what_is_missing(status), older(status, records), littering(status, time.time_ns())
@@ -136,7 +138,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool, verbose: bool =
         }
         print(json.dumps(report | (contents.as_object() if contents else {}), indent=2))
         return
-    if _is_stopped(view) and not verbose:
+    if _is_stopped(view) and not (verbose or failing_to_start(view)):
         print(as_typed(f"{Health.DOWN.name}: {_how_to_start(view)}"))
         return
     _print_problems(view, found if verbose else causes(view))
@@ -174,7 +176,7 @@ def _print_problems(view: ClusterView, found: Sequence[Problem]) -> None:
     health, lines = verdict(view).health, list(problem_lines(found))
     has_only_quorum = health is Health.DOWN and what_is_missing(view.status) is None
     tell(f"{health.name}: {'a quorum answers, but writes fail' if has_only_quorum else headline(view.status)}")
-    if has_upkeep_exited(view) and not any(": qunfs up " in line for line in lines):
+    if has_upkeep_exited(view) and not failing_to_start(view) and not any(": qunfs up " in line for line in lines):
         lines.append(advice_for(view.client, "upkeep (gc, scrubs and snapshots) has exited; start it: qunfs up DIR"))
     for line in lines:
         (tell_whole if re.search(_UNWRAPPED, line) else tell)(line)

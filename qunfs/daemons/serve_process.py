@@ -113,7 +113,7 @@ def be_replica(request: ServeRequest) -> int:
     """Run a replica until SIGTERM or SIGINT, and return the exit code."""
     from qunfs.cluster import fork_check, load
     from qunfs.daemons.loopback_check import loopback_warnings
-    from qunfs.host import directory_tracking, disks, processes
+    from qunfs.host import directory_tracking, disks, processes, serve_options
 
     cluster = load(request.directory)
     if systemd_notify.is_awaited() and processes.is_retired(cluster, request.server):
@@ -135,6 +135,7 @@ def be_replica(request: ServeRequest) -> int:
         processes.raise_descriptor_limit()  # The block server inherits it.
         cluster = fork_check.checked(cluster).require_set(cluster.server_set)
         directory_tracking.hold(cluster.run_directory)
+        serve_options.record(cluster, request.server, request.durability, request.metrics)
         for directory in disks.directories_of(cluster, request.server):
             disks.track_mount(directory, request.accept_loss)
         disks.require_present(cluster, cluster.data_directory(request.server))  # Its block server must not start.

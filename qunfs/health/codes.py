@@ -55,7 +55,7 @@ class Code(Enum):
         METADATA,
         "restart no server before qunfs dump DIR FILE has run; then: qunfs rebuild DIR --server I --from-nothing",
     )
-    DATA_DAMAGED = WARNING, METADATA, "check its disk, then run: qunfs rebuild DIR --server I --from-nothing"
+    DATA_DAMAGED = WARNING, METADATA, "check its disk; if it does not repair itself: qunfs rebuild DIR --server I"
     CLOCK_WRONG = WARNING, VOTES, "set its clock"
     LINK_BROKEN = WARNING, VOTES, "check the network between them, and their logs, before you stop a server"
     SERVER_LIES = (

@@ -17,9 +17,18 @@ from qunfs.driver.registers import open_registers
 from qunfs.driver.timeouts import ROUND_TRIPS, move_on_if_stalled
 from qunfs.health import accusations, direct_queries, proofs
 from qunfs.health.probe import run_probe
-from qunfs.health.replicas import CLOSED, SEALED, ClusterStatus, cut_off, require_admitted, suspects, what_is_missing
+from qunfs.health.replicas import (
+    CLOSED,
+    NOT_RUNNING,
+    SEALED,
+    ClusterStatus,
+    cut_off,
+    require_admitted,
+    suspects,
+    what_is_missing,
+)
 from qunfs.health.view import BlockServerStatus, ClusterView, ProbeResult, PublishedRecords, ResizeProgress, ResizeStage
-from qunfs.host import mounts
+from qunfs.host import disks, mounts, processes
 from qunfs.net.tls import TlsIdentity
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.lease_exemptions import View
@@ -128,6 +137,23 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
         view.blocks[server].is_up = view.blocks[server].usage is not None
     view.rows, (view.mounts, killed) = view.status.rows(), mounts.running_and_abandoned(cluster)
     view.killed_mounts = [(record, mounts.ending(Path(record.mountpoint))) for record in killed]
+    _inspect_disks(view)
+
+
+def _inspect_disks(view: ClusterView) -> None:
+    """Record in ``view`` which of this machine's replicas and block servers are down because of their disks."""
+    cluster = view.cluster
+    for server, row in enumerate(view.rows):
+        is_stopped = row["state"] == NOT_RUNNING
+        if is_stopped or (row["pid"] and server in view.blocks and not view.blocks[server].is_up):
+            for directory in disks.directories_of(cluster, server):
+                if why := disks.why_missing(cluster, directory):
+                    view.missing_disks.setdefault(server, why)
+        log, data = processes.server_log(cluster, server), cluster.data_directory(server)
+        if is_stopped and "to rebuild, run: " in (last := processes.tail_of(log)):
+            with suppress(OSError):  # The message is outdated if the data has been changed since.
+                if all(path.stat().st_ctime <= log.stat().st_mtime for path in (data, *data.iterdir())):
+                    view.unreadable[server] = last
 
 
 def _ask_again_if_slow(view: ClusterView, keys: TlsIdentity, seconds: float) -> None:

@@ -32,6 +32,7 @@ _GROWTH_MARGIN: Final = 4
 _SNAPSHOT_SHARE: Final = 0.05
 """Share of a block server's disk that snapshots alone must hold to be blamed.  Dropping them cannot be undone."""
 _CANNOT_FINISH: Final = "it cannot finish; stop the servers, and run: qunfs dump DIR FILE --salvage"
+_FROM_NOTHING: Final = "check its disk, then run: qunfs rebuild DIR --server I --from-nothing"
 _UNACKNOWLEDGED: Final = "serves, but too few others have noted how recent its data is"
 
 
@@ -70,9 +71,9 @@ def problems(view: ClusterView) -> list[Problem]:
     return sorted(map(with_remedy, found), key=lambda one: -one.code.severity)
 
 
-def verdict(view: ClusterView) -> Verdict:
-    """Return the verdict that the worst problem implies."""
-    found, n = [one for one in problems(view) if one.code.severity >= UNKNOWN], view.cluster.n
+def verdict(view: ClusterView, found: list[Problem] | None = None) -> Verdict:
+    """Return the verdict that the worst problem implies.  ``found`` gives the view's problems with other remedies."""
+    found, n = [one for one in found or problems(view) if one.code.severity >= UNKNOWN], view.cluster.n
     lines = tuple(_line(one) for one in found if one.code.severity is not CRITICAL)
     if not found:
         blocks = f" and {counted(n, 'block server')}" if view.cluster.replicates_contents else ""
@@ -137,6 +138,9 @@ def _silent(code: Code, noun: str, server: int, reason: str | None, view: Cluste
     cause = replicas.cause_of(reason)
     is_stopped = bool(view.rows) and view.rows[server]["state"] == replicas.NOT_RUNNING
     remedy = "start what does not run: qunfs up DIR" if is_stopped else REMEDIES.get(cause, "")
+    if server in view.unreadable:
+        remedy = f"it cannot use its data; see its log, {_FROM_NOTHING}"
+    remedy = view.missing_disks.get(server, remedy)
     summary = f"{noun} {server}: {cause}"
     return Problem(code, server, summary, "" if cause in ("refused", "time-out") else f"{summary}; {reason}", remedy)
 
@@ -145,7 +149,8 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
     status = view.status
     latest, forks, clocks = replicas.newest(status), replicas.forked(status), replicas.skewed_clocks(status)
     stopped_empty = [row["server"] for row in view.rows if row["state"] == replicas.NOT_RUNNING and "lacks_data" in row]
-    if stuck := replicas.beyond_rebuilding(status, stopped_empty):
+    ruined = [server for server, why in view.unreadable.items() if "--accept-loss" not in why]
+    if stuck := replicas.beyond_rebuilding(status, [*stopped_empty, *ruined]):
         text = f"too few servers have their data to rebuild {named('server', stuck)}"
         yield Problem(Code.TOO_FEW_DISKS, None, text)
     for server, replica in status.replicas.items():
@@ -175,10 +180,13 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
             "goes by an older cluster.toml": (Code.CONFIG_OUTDATED, version < latest, outdated),
             "goes by a fork of this machine's cluster.toml": (Code.CONFIG_FORKED, server in forks, ""),
         }
+        remedies = {
+            Code.REPLICA_REBUILDING: _CANNOT_FINISH if server in stuck else "",
+            Code.DATA_DAMAGED: "" if replica.repairs_itself else _FROM_NOTHING,
+        }
         for text, (code, applies, detail) in rules.items():
             if applies:
-                is_stuck = code is Code.REPLICA_REBUILDING and server in stuck
-                yield Problem(code, server, f"{name}: {text}", detail, _CANNOT_FINISH if is_stuck else "")
+                yield Problem(code, server, f"{name}: {text}", detail, remedies.get(code, ""))
     yield from (Problem(Code.CLOCK_SKEWED, who, text) for who, text in clocks.items() if who not in status.wrong_clocks)
 
 

@@ -205,8 +205,7 @@ def what_is_missing(status: ClusterStatus) -> str | None:
 def beyond_rebuilding(status: ClusterStatus, empty: Iterable[int] = ()) -> list[int]:
     """Return the replicas that lack their data, with ``empty``, if the rest are too few to rebuild them, or else []."""
     lacking = sorted({*empty, *status.those(lambda one: one.lacks_data or one.is_rebuilding)})
-    unfit = {*lacking, *status.those(lambda one: one.count("damaged_objects"))}
-    rest = mask_of([server for server in range(status.cluster.n) if server not in unfit])
+    rest = mask_of([server for server in range(status.cluster.n) if server not in lacking])
     return lacking if status.cluster.quorums.lacking(rest) else []
 
 

@@ -6,11 +6,15 @@ A lying server can report problems that it does not have, so each such command a
 import shlex
 from collections.abc import Sequence
 from enum import Enum
+from typing import Final
 
 from qunfs.health.codes import BLOCKS, CONFIG, METADATA, VOTES, Code, Impact, Problem
 from qunfs.health.problems import problems
 from qunfs.health.view import ClusterView
 from qunfs.protocol.model.errors import LocalError
+
+_STILL_SERVING: Final = (Code.SERVER_LIES, Code.DATA_DELETED, Code.DATA_DAMAGED)
+"""The problems of running servers that a rebuild cures, in the order in which such servers are rebuilt."""
 
 
 class Action(Enum):
@@ -42,16 +46,25 @@ def obstacles(view: ClusterView, action: Action, server: int | None = None) -> l
     A resize tolerates no other fault, because it retires all servers at once.
     """
     others = [one for one in faults(view, action) if server is None or one.server != server]
-    # Servers whose files were deleted have their data until they stop, so they can rebuild each other in turn.
-    # Only the first may begin, or commands that run at the same time would all pass.
-    if action is Action.REBUILD and server in sorted(view.status.those(lambda one: one.has_deleted_files))[:1]:
-        others = [one for one in others if one.code is not Code.DATA_DELETED]
+    # Servers that all need a rebuild must not wait for each other, and those that still run can supply the first.
+    # Only that one may begin, or commands that run at the same time would all pass.
+    if action in (Action.REBUILD, Action.REPLACE) and server is not None and server == _first_to_rebuild(view):
+        others = [one for one in others if one.code not in _STILL_SERVING]
     # Ignore broken links to a server that is being replaced.  A server that stays needs its links to come back.
     if action is Action.REPLACE:
         others = [one for one in others if one.peers != (server,)]
     if action is Action.RESIZE or len({one.server for one in others} - {None}) >= view.cluster.t:
         return others
     return [one for one in others if one.server is None]
+
+
+def _first_to_rebuild(view: ClusterView) -> int | None:
+    """Return the faulty server whose data is of least use to the others.  One that is merely stopped is not meant."""
+    down = [row for row in view.rows if row["state"] != "running" and not row["pid"]]
+    gone = [row["server"] for row in down if row["state"] == "silent" or "lacks_data" in row]
+    found = problems(view)
+    serving = [one.server for code in _STILL_SERVING for one in found if one.code is code]
+    return next(iter([*view.unreadable, *gone, *serving]), None)
 
 
 def require(view: ClusterView, action: Action, server: int) -> None:

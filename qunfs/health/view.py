@@ -108,6 +108,10 @@ class ClusterView:
     """The proofs that clients claim to have."""
     client: Client | None = None
     """The client that has asked."""
+    missing_disks: dict[int, str] = field(default_factory=dict)
+    """The remedy for each of this machine's servers that lacks a disk."""
+    unreadable: dict[int, str] = field(default_factory=dict)
+    """The last message of each of this machine's replicas that has stopped because it cannot use its data."""
 
     @property
     def cluster(self) -> Cluster:

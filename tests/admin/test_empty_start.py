@@ -77,8 +77,8 @@ def test_data_is_not_set_aside_under_a_file_with_which_the_server_would_not_star
 
 @pytest.mark.parametrize(
     ("answers", "empty"),
-    [([{}, *[None] * 5], [1, 2, 3, 4, 5]), ([{}, {}, {}, {}, {"damaged_objects": 1}, None], [5])],
-    ids=["only one remembers", "beside a damaged one"],
+    [([{}, *[None] * 5], [1, 2, 3, 4, 5]), ([{}, {}, {}, {}, {"stage": "learning"}, None], [5])],
+    ids=["only one remembers", "beside a rebuilding one"],
 )
 def test_empty_servers_that_could_not_be_rebuilt_are_refused(tmp_path, monkeypatch, answers, empty):
     made = cluster.create(tmp_path / "c")

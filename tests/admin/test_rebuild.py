@@ -11,13 +11,15 @@ import pytest
 from qunfs import cluster
 from qunfs.admin.rebuild import discard
 from qunfs.cluster import Cluster, config_updates
-from qunfs.host import processes, systemd_units
+from qunfs.cluster.model import LISTEN
+from qunfs.health.replicas import ClusterStatus
+from qunfs.host import processes, serve_options, systemd_units
 from qunfs.protocol.model.errors import LocalError
 from qunfs.server.store import open_store
 from tests.support.clusters import ASYNC, up
 from tests.support.commands import here
 from tests.support.files_as_found import files_in
-from tests.support.programs import done, eventually, qunfs
+from tests.support.programs import done, eventually, qunfs, said
 
 COMMANDS = ["rebuild {} --server 2 --from-nothing --force", "server replace {} 2 --force"]
 
@@ -96,9 +98,36 @@ def test_only_one_of_several_simultaneous_replacements_is_made(tmp_path: Path) -
 
 
 @pytest.mark.full
-def test_a_rebuilt_server_keeps_its_metrics_address(tmp_path: Path) -> None:
+def test_a_rebuilt_server_keeps_its_options(tmp_path: Path) -> None:
     done("init", c := tmp_path / "c", "-b", "0", "-t", "1")
     with up(c, *ASYNC, "--metrics", "0") as made:
         eventually(lambda: qunfs("status", c).returncode == 0)
         done("rebuild", c, "--server", 2, "--from-nothing")
-        assert processes.options_of(processes.replica_pid(made, 2)) == ["--durability", "sync", "--metrics", "0+"]
+        assert processes.options_of(processes.replica_pid(made, 2)) == [*ASYNC, "--metrics", "0+"]
+        assert f"qunfs up {c} --durability async --metrics 0+;" in said("server", "replace", c, 2)
+
+
+@pytest.mark.parametrize("given", [[], ["--durability", "sync"]])
+def test_a_dead_server_is_started_with_its_last_options(stopped: Cluster, monkeypatch, given: list[str]) -> None:
+    def start(_cluster, _servers, options, *_):
+        raise InterruptedError([*options, os.environ.get(LISTEN)])
+
+    stopped.run_directory.mkdir(exist_ok=True)
+    monkeypatch.setenv(LISTEN, "127.0.0.1")
+    serve_options.record(stopped, 2, "async", "0+")
+    monkeypatch.delenv(LISTEN)
+    monkeypatch.setattr("qunfs.admin.servers.start", start)
+    with pytest.raises(InterruptedError) as started:
+        here("rebuild", stopped.directory, "--server", 2, *given)
+    assert started.value.args[0] == [*(given or ASYNC), "--metrics", "0+", "127.0.0.1"]
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_force_is_refused_beside_a_rebuild(stopped: Cluster, monkeypatch, command: str) -> None:
+    ready = {"lives": [(0, 1)] * 4}
+    status = ClusterStatus(stopped, [ready, ready | {"stage": "learning"}, None, ready])
+    monkeypatch.setattr("qunfs.admin.empty_start.status_of_others", lambda *_: status)
+    (data := stopped.data_directory(2)).mkdir()
+    with pytest.raises(LocalError):
+        here(*[word.format(stopped.directory) for word in command.split()])
+    assert (cluster.load(stopped.directory).version, list(data.glob("old*"))) == (1, [])

@@ -113,9 +113,9 @@ def test_a_server_that_is_only_down_is_no_reason_to_salvage(made):
     assert codes(problems(view)) == ["UNAVAILABLE", "DATA_MISSING", "REPLICA_DOWN"]
 
 
-def test_a_damaged_server_cannot_rebuild_another(made):
+def test_damage_is_no_reason_to_salvage(made):
     view = view_of(made, {2: {"stage": "asking", "lacks_data": "empty"}, 3: {"damaged_objects": 1}})
-    assert codes(problems(view)) == ["TOO_FEW_DISKS", "DATA_MISSING", "DATA_DAMAGED"]
+    assert codes(problems(view)) == ["DATA_MISSING", "DATA_DAMAGED"]
 
 
 def test_rebuilds_that_cannot_finish_point_to_salvage(made):
@@ -127,7 +127,7 @@ def test_rebuilds_that_cannot_finish_point_to_salvage(made):
 def test_servers_with_deleted_files_are_rebuilt_one_at_a_time(made):
     deleted = {"files_deleted": True}
     view = view_of(made, {0: deleted, 1: deleted})
-    assert [action for action in Action if not obstacles(view, action, 0)] == [Action.REBUILD]
+    assert [action for action in Action if not obstacles(view, action, 0)] == [Action.REBUILD, Action.REPLACE]
     assert [server for server in range(6) if not obstacles(view, Action.REBUILD, server)] == [0]
     view = view_of(made, {0: {"stage": "learning"}, 1: deleted, 2: deleted})
     assert codes(obstacles(view, Action.REBUILD, 1)) == ["REPLICA_REBUILDING"]

@@ -100,7 +100,7 @@ groups:
         annotations:
           problem: DATA_DAMAGED
           summary: Replica {{ $labels.server }} has damaged data.
-          description: Check its disk, then run qunfs rebuild with --from-nothing.
+          description: Check its disk. If it does not repair itself, run qunfs rebuild.
 
       - alert: QunfsClockOff
         expr: abs(qunfs_replica_clock_seconds - timestamp(qunfs_replica_clock_seconds)) > 30

@@ -1,0 +1,93 @@
+"""The advice for made-up views with several faults.  tests/system/operations/test_remedies.py uses real servers."""
+
+import re
+from itertools import product
+
+import pytest
+
+from qunfs import cluster
+from qunfs.cli.remedies import causes
+from qunfs.health.advice import advised
+from qunfs.health.codes import Code
+from qunfs.health.stop_safety import Action, obstacles
+from qunfs.host import disks
+from tests.support.health_views import view_of
+
+DOWN = {"stopped", "empty", "unreadable", "late", "power cut"}
+REPORTS = {
+    "deleted": {"files_deleted": True},
+    "damaged": {"damaged_objects": 1},
+    "damaged, old release": {"damaged_objects": 1, "newest_protocol": 15},
+}
+FAULTS = [*sorted(DOWN), *REPORTS, "liar", "lost blocks"]
+
+
+@pytest.fixture(scope="module")
+def made(tmp_path_factory):
+    made = cluster.create(tmp_path_factory.mktemp("advice") / "c", clients=1, contents="replicated")
+    made.data_directory(0).with_suffix(".mounted").touch()
+    return made
+
+
+def view_with(made, faults):
+    def having(*kinds):
+        return sorted(server for server, fault in faults.items() if fault in kinds)
+
+    replicas = {server: None if fault in DOWN else REPORTS.get(fault, {}) for server, fault in faults.items()}
+    view = view_of(made, replicas, {server: {"losses": 1} for server in having("lost blocks")})
+    view.status.why = dict.fromkeys(having(*DOWN), "Connection refused")
+    view.rows = [{"server": server, "state": "running", "pid": 1} for server in range(made.n)]
+    for server in having(*DOWN):
+        view.rows[server] |= {"state": "not running", "pid": None}
+    for server in having("empty", "late"):
+        view.rows[server]["lacks_data"] = "empty"
+    view.proofs = [{"server": server, "proof": True} for server in having("liar")]
+    view.unreadable = dict.fromkeys(having("unreadable"), "") | dict.fromkeys(having("power cut"), "--accept-loss")
+    view.missing_disks = {server: disks.why_missing(made, made.data_directory(0)) for server in having("late")}
+    return view
+
+
+def cures(view, faults, problem):
+    """Return whether a remedy ends its server's fault.  Fail if its command would be refused, or wait for ever."""
+    server, remedy, fault = problem.server, problem.remedy, faults.get(problem.server)
+    down = {other for other in faults if faults[other] in DOWN}
+    if "--from-nothing" in remedy:
+        assert not obstacles(view, Action.REBUILD, server), faults
+    elif "qunfs rebuild" in remedy:
+        assert fault == "stopped" or (fault in ("empty", "damaged") and down <= {server}), faults
+    elif re.search(r"qunfs up \S+$", remedy):
+        assert sorted(faults[other] for other in down if faults[other] != "stopped") in ([], ["empty"]), faults
+    else:
+        return fault is not None and re.search("mount it|scrub|--accept-loss", remedy)
+    return True
+
+
+@pytest.mark.parametrize("advise", [advised, causes])
+def test_two_faults_always_have_a_remedy_that_is_accepted(made, advise):
+    for pair in product(FAULTS, repeat=2):
+        faults = dict(enumerate(pair, 1))
+        while faults:
+            found = advise(view := view_with(made, faults))
+            if not (cured := [one.server for one in found if cures(view, faults, one)]):
+                assert set(pair) <= {"empty", "unreadable"}
+                assert Code.TOO_FEW_DISKS in [one.code for one in found]
+                break
+            del faults[cured[0]]
+
+
+@pytest.mark.parametrize("action", [Action.REBUILD, Action.REPLACE])
+def test_only_the_server_with_the_least_to_lose_may_give_up_its_data(made, action):
+    for faults, allowed in (
+        ({1: "deleted", 2: "liar"}, [2]),
+        ({1: "liar", 2: "liar"}, [1]),
+        ({1: "damaged", 2: "unreadable"}, [2]),
+        ({1: "stopped", 2: "liar"}, []),
+    ):
+        view = view_with(made, faults)
+        assert [server for server in range(made.n) if not obstacles(view, action, server)] == allowed
+
+
+@pytest.mark.parametrize("fault", ["deleted", "damaged", "unreadable"])
+def test_the_only_server_is_dumped_and_not_rebuilt(tmp_path, fault):
+    view = view_with(cluster.create(tmp_path / "c", b=0, clients=1), {0: fault})
+    assert set(re.findall(r"qunfs (\w+)", " ".join(one.remedy for one in causes(view)))) - {"down"} == {"dump"}

@@ -1,0 +1,35 @@
+"""Broken rules for the commands that give up a server's data, and for the advice to run them."""
+
+from qunfs.admin import rebuild
+from qunfs.health import advice, stop_safety
+from qunfs.host import serve_options
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import returns
+
+RULE = "docs/reference/troubleshooting.md, when a command refuses"
+PAIRS = "tests/health/test_advice.py::test_two_faults_always_have_a_remedy_that_is_accepted"
+COMMANDS = "tests/admin/test_rebuild.py"
+
+
+@mutant("status advises only what will be accepted", RULE, PAIRS)
+def advice_is_not_checked() -> None:
+    """The advised rebuild is refused."""
+    returns(advice._before_rebuilding, "")
+
+
+@mutant("one of several faulty servers may be rebuilt", RULE, PAIRS)
+def faulty_servers_wait_for_each_other() -> None:
+    """Two faults leave no remedy."""
+    returns(stop_safety._first_to_rebuild, None)
+
+
+@mutant("force does not empty one server too many", RULE, f"{COMMANDS}::test_force_is_refused_beside_a_rebuild")
+def force_discards_anything() -> None:
+    """Neither server can be rebuilt."""
+    returns(rebuild.require_may_discard, None)
+
+
+@mutant("a server keeps its options", RULE, f"{COMMANDS}::test_a_dead_server_is_started_with_its_last_options")
+def options_are_forgotten() -> None:
+    """A rebuilt server has no metrics, or cannot listen."""
+    returns(serve_options.adopt, [])
