@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Final
 
 from qunfs.base.formatting import named
+from qunfs.blocks.placing import copies
 from qunfs.health.codes import Code, Problem
 from qunfs.health.problems import problems
 from qunfs.health.replicas import NOT_RUNNING, beyond_rebuilding, what_is_missing
@@ -64,6 +65,15 @@ def _other_remedy(view: ClusterView, one: Problem) -> str:
         return _instead_of_up(view, one.server, where)
     if _NEEDS_QUORUM.search(one.remedy) and not has_quorum:
         return "first bring back the servers that operations wait for"
+    return _before_scrubbing(view, one) if "qunfs contents scrub" in one.remedy else ""
+
+
+def _before_scrubbing(view: ClusterView, one: Problem) -> str:
+    """Return what must come first if a scrub could take blocks for lost that are only out of reach."""
+    down = [server for server, state in view.blocks.items() if not state.is_up]
+    unsure = len(down) + sum(bool(state.losses) for state in view.blocks.values())
+    if down and (unsure >= copies(view.cluster.quorums) or one.code is Code.FILES_UNREADABLE):
+        return f"remove nothing yet; first bring back {named('block server', down)}, which may have the last copies"
     return ""
 
 

@@ -50,6 +50,9 @@ def obstacles(view: ClusterView, action: Action, server: int | None = None) -> l
     # Only that one may begin, or commands that run at the same time would all pass.
     if action in (Action.REBUILD, Action.REPLACE) and server is not None and server == _first_to_rebuild(view):
         others = [one for one in others if one.code not in _STILL_SERVING]
+    # A rebuild keeps the blocks, and a scrub cannot reach them until this replica runs.
+    if action is Action.REBUILD and server in view.unreadable:
+        others = [one for one in others if one.code is not Code.BLOCKS_LOST]
     # Ignore broken links to a server that is being replaced.  A server that stays needs its links to come back.
     if action is Action.REPLACE:
         others = [one for one in others if one.peers != (server,)]

@@ -91,3 +91,9 @@ def test_only_the_server_with_the_least_to_lose_may_give_up_its_data(made, actio
 def test_the_only_server_is_dumped_and_not_rebuilt(tmp_path, fault):
     view = view_with(cluster.create(tmp_path / "c", b=0, clients=1), {0: fault})
     assert set(re.findall(r"qunfs (\w+)", " ".join(one.remedy for one in causes(view)))) - {"down"} == {"dump"}
+
+
+def test_no_scrub_is_advised_while_the_last_copies_may_be_out_of_reach(made):
+    view = view_with(made, {1: "unreadable", 2: "lost blocks", 3: "lost blocks"})
+    view.blocks[1].is_up = False
+    assert re.findall(r"qunfs (\w+)", " ".join(one.remedy for one in causes(view))) == ["rebuild"]

@@ -33,3 +33,13 @@ def force_discards_anything() -> None:
 def options_are_forgotten() -> None:
     """A rebuilt server has no metrics, or cannot listen."""
     returns(serve_options.adopt, [])
+
+
+@mutant(
+    "a scrub waits for the last copies",
+    RULE,
+    "tests/health/test_advice.py::test_no_scrub_is_advised_while_the_last_copies_may_be_out_of_reach",
+)
+def a_scrub_is_always_advised() -> None:
+    """The operator is told to remove files whose blocks are on a stopped server."""
+    returns(advice._before_scrubbing, "")

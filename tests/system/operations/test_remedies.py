@@ -81,10 +81,12 @@ def mount_a_disk(made, text):
 
 
 def take_a_step(made):
-    """Follow one remedy, mounting a disk only if there is no other.  Return "healthy" or "salvaged" at the end."""
+    """Follow one remedy, mounting a disk only if there is no other.  Return the outcome at the end."""
     text = here("status", made.directory)[1]
     if text.startswith("HEALTHY"):
         return "healthy"
+    if re.findall(r"^[A-Z_]+(?=:)", text, re.MULTILINE) == ["DEGRADED", "FILES_UNREADABLE"]:
+        return "files lost" if qunfs("contents", "scrub", made.directory).returncode else None
     commands = re.findall(r"(?:^  |: )(qunfs (?!.*--help|.*--accept-loss).*)", text, re.MULTILINE)
     harmless = [line for line in commands if not line.endswith((".dump", "--salvage"))]
     if not harmless and mount_a_disk(made, text):
@@ -123,7 +125,9 @@ def test_the_remedies_of_two_faults_work(tmp_path, monkeypatch, faults):
         if "bad_row" in faults and told("status", made.directory)["quorum"]:
             qunfs("fsck", made.directory, "--wait", 3)  # Damage is noticed only when it is read.
         end = eventually(lambda: take_a_step(made))
-        assert end == ("salvaged" if set(faults) <= {"lost_disk", "bad_database"} else "healthy")
+        assert (end == "salvaged") == (set(faults) <= {"lost_disk", "bad_database"})
+        if end == "files lost":
+            assert set(faults) <= {"lost_disk", "lost_blocks"}  # With b = 0, a block has only two copies.
         if end == "healthy":
             assert all(house.do(read))
             assert here("status", made.directory, "--check", "--timeout", 60)[0] == 0
