@@ -26,6 +26,7 @@ from qunfs.nfsd.statuses import EXPECTED, status_of
 from qunfs.objects.codes import FILE_BYTES_MAX, VERIFIER_BYTES
 from qunfs.objects.ids import is_file
 from qunfs.objects.permissions import EXECUTE, READ, WRITE
+from qunfs.protocol.model.limits import is_misdated
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.errors import GONE, StatusError, check
@@ -158,6 +159,8 @@ class FileData:
             begin_write(file, basis)
             before = self._now(file)
             may_be_unstable = file in self._unstable or len(self._unstable) < UNSTABLE_FILES_MAX
+            # Only a commit advances a ctime that lies in the future, and clients validate their pages by it.
+            stable = stable or is_misdated(before.ctime, self._files.now_ns())
             stable = stable or not may_be_unstable or self._bases.is_shared(file)
             if data:
                 self._keep_open(file)

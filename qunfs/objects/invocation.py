@@ -25,7 +25,7 @@ from qunfs.protocol.model.operation import (
     ObjectView,
 )
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocol_numbers import PRESENT_MTIMES
+from qunfs.protocol.model.protocol_numbers import CORRECTED_CLOCKS
 
 _OK: Final = int(nfsstat3.NFS3_OK)
 _DIRECTORY_TYPE: Final = DIRECTORY_TYPE.encode()
@@ -73,7 +73,7 @@ class Node:
         """
         self.touch(now)
         attributes = self.attributes
-        if self._protocol >= PRESENT_MTIMES and is_misdated(attributes.ctime, now):
+        if self._protocol >= CORRECTED_CLOCKS and is_misdated(attributes.ctime, now):
             attributes.mtime = now if is_misdated(attributes.mtime, now) else max(now, attributes.mtime + 1)
         else:
             attributes.mtime = attributes.ctime

@@ -264,6 +264,14 @@ async def test_only_so_many_files_stay_open(site, nfs, top, monkeypatch):
     assert site.disk.descriptors() == 2
 
 
+async def test_each_write_advances_a_ctime_that_lies_in_the_future(site, nfs, top):
+    year = 365 * 86400 * 10**9
+    site.state.now += year
+    file = await nfs.file(top)
+    site.state.now -= year
+    assert [(await nfs.put(file, b"x")).how for _ in range(2)] == [FILE_SYNC] * 2
+
+
 def slowed(function, chance):
     async def slow(*arguments):
         await trio.sleep(chance.random() ** 3)

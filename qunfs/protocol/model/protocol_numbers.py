@@ -34,8 +34,8 @@ READ_LEASES: Final = 16
 """The protocol that added read leases."""
 QUEUED_TURNS: Final = 16
 """The protocol from which turns order the queue instead of suspending it, and each object has its own ticket."""
-PRESENT_MTIMES: Final = 16
-"""The protocol from which mtime does not follow a ctime that a wrong clock has left in the future."""
+CORRECTED_CLOCKS: Final = 16
+"""The protocol from which mtime and the eviction of answers ignore times that a wrong clock has left in the future."""
 PROTOCOL: Final = 16
 """The newest protocol that this release supports."""
 OLDEST: Final = FIRST

@@ -15,7 +15,9 @@ import struct
 from itertools import islice
 from typing import Final
 
+from qunfs.protocol.model.limits import is_misdated
 from qunfs.protocol.model.operation import SESSION_BYTES, Code, ObjectView, Operation
+from qunfs.protocol.model.protocol_numbers import CORRECTED_CLOCKS, protocol_of
 
 KEPT_US: Final = 3600 * 1_000_000
 """Lifetime of an ordinary entry in the duplicate-request cache.
@@ -90,7 +92,7 @@ def remember(
     sweeps = entry is None or _stamp_of(entry) // SWEEP_US != stamp // SWEEP_US
     is_crowded = not sweeps or _sweep(home, key, operation.client_time // 1000) >= sessions
     if is_crowded and (entry is None or _HEAD_BYTES + len(answer) > max(len(entry), ENTRY_BYTES_MIN)):
-        _make_room(home, key, operation.lasting, sessions)
+        _make_room(home, key, operation, sessions)
     home.put(key, _entry(operation.sequence, stamp, operation.lasting, answer))
     return sweeps
 
@@ -157,9 +159,11 @@ def _sweep(home: ObjectView, own: bytes, now: int) -> int:
     return len(rows)
 
 
-def _make_room(home: ObjectView, own: bytes, lasting: bool, sessions: int) -> None:
+def _make_room(home: ObjectView, own: bytes, operation: Operation, sessions: int) -> None:
     """Evict one client's oldest sessions so that a new or longer entry fits.  Other clients are not affected."""
-    size, others = 0, [row for row in _newest_first(home, own[:_CLIENT_END], lasting) if row[0] != own]
+    size, others = 0, [row for row in _newest_first(home, own[:_CLIENT_END], operation.lasting) if row[0] != own]
+    if protocol_of(operation.version) >= CORRECTED_CLOCKS:  # Entries from the future would outlast all live ones.
+        others.sort(key=lambda row: is_misdated(_stamp_of(row[1]) * 1000, operation.client_time))
     for newer, (key, entry) in enumerate(others, start=1):
         size += max(len(entry), ENTRY_BYTES_MIN)
         if newer >= sessions and size >= CLIENT_BYTES_MAX:

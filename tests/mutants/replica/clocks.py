@@ -3,7 +3,7 @@
 from qunfs.delegation import holder, write_back_sender
 from qunfs.net import tls
 from qunfs.objects import invocation
-from qunfs.protocol.replica import abandoned_record_limit, admission
+from qunfs.protocol.replica import abandoned_record_limit, admission, duplicate_requests
 from qunfs.snapshots import pinning
 from qunfs.snapshots.scrubbing import _SnapshotScrubber
 from qunfs.upkeep import local_garbage
@@ -44,6 +44,12 @@ def backdated_chains_are_in_doubt() -> None:
     write_back_sender.replace = lambda call, **_: call
 
 
+@mutant("future answers go first", WHERE, f"{OLD}entries_from_the_future_are_evicted_first")
+def future_answers_evict_live_ones() -> None:
+    """A retry fails although its update has just run."""
+    duplicate_requests.is_misdated = _never
+
+
 @mutant("mtime leaves the future", WHERE, MTIME)
 def mtime_follows_a_future_ctime() -> None:
     """A directory's mtime stays in the future."""
@@ -53,7 +59,7 @@ def mtime_follows_a_future_ctime() -> None:
 @mutant("from protocol 16", WHERE, MTIME)
 def mtime_returns_in_any_protocol() -> None:
     """Replicas of two releases compute different versions."""
-    invocation.PRESENT_MTIMES = 0
+    invocation.CORRECTED_CLOCKS = 0
 
 
 @mutant("a write has the present time", WHERE, WRITES)

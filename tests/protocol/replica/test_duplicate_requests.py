@@ -19,6 +19,7 @@ from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call, Code, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import version_in
 from qunfs.protocol.replica import duplicate_requests
 from qunfs.protocol.replica.duplicate_requests import SWEPT_MAX, key_of, outdated_bytes
 from qunfs.protocol.replica.execution import run_update
@@ -53,8 +54,8 @@ class Home:
     def __init__(self):
         self.view = Overlay(MemoryRows(), b"", {})
 
-    def run(self, session, time, client=1, sequence=1, **more):
-        call = ((COUNTER,), ("counter",), INCREMENT.method, 1, pack(None), USER)
+    def run(self, session, time, client=1, sequence=1, version=1, **more):
+        call = ((COUNTER,), ("counter",), INCREMENT.method, version, pack(None), USER)
         wire = Operation(*call, START + time, COUNTER, session.to_bytes(16), sequence, **more).wire
         method, operation = REGISTRY.find(INCREMENT.method, 1), parse_operation_untrusted(wire)
         run = run_update(method, operation, client, 1, {COUNTER: self.view}, DEFAULT_LIMITS, REGISTRY)
@@ -329,6 +330,16 @@ def test_all_clocks_may_be_set_back_together():
     stage.wait(0.5)
     assert holder.do(chmod(DIR + 12, 0o700)).ok
     _require_arrival(stage, holder)
+
+
+@pytest.mark.parametrize(("protocol", "retried"), [(15, Code.FORGOTTEN), (16, 257)])
+def test_entries_from_the_future_are_evicted_first(protocol, retried):
+    home, version = Home(), version_in(protocol, 1)
+    for session in range(256):
+        home.run(session, 365 * DAY)
+    assert home.run(0, 0, sequence=2) == 257
+    home.run(256, MINUTE, version=version)
+    assert home.run(0, 0, sequence=2) == retried
 
 
 def _stage_with_a_future_horizon(first=INCREMENT):
