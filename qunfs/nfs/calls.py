@@ -15,7 +15,7 @@ from qunfs.objects import receipts
 from qunfs.objects.codes import HOLE_BYTES
 from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id, new_private_id, type_of
 from qunfs.objects.state import ATTRIBUTES, HOLES_AT, blocks_in, split_row, unpack_extension
-from qunfs.protocol.model.errors import NoRoom
+from qunfs.protocol.model.errors import NoRoom, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Answer, Call, Credentials, QueryUpdate
 from qunfs.protocol.model.packing import new_tuple, pack
@@ -138,6 +138,22 @@ def _pack(argument: object) -> bytes:
     if len(packed) > _ARGUMENT_BYTES_MAX:  # Only names or a symlink's target can be this long.
         raise Unsendable(nfsstat3.NFS3ERR_NAMETOOLONG)
     return packed
+
+
+class _ArgumentTypeError(TypeError, OperationRefused):
+    """Raised for a str in place of bytes.
+
+    It is also an OperationRefused, because programs written for earlier releases catch that.
+    """
+
+
+def _check_no_str(*calls: Call) -> None:
+    """Raise TypeError if a call has a str argument.  This runs only after a refusal, so that good calls pay nothing."""
+    for call in calls:
+        argument = unpackb(call.argument, use_list=False)
+        for value in argument if isinstance(argument, tuple) else (argument,):
+            if isinstance(value, str):
+                raise _ArgumentTypeError(f"expected bytes, not str: use os.fsencode({value!r})") from None
 
 
 def _check_credentials(cred: Credentials) -> None:
@@ -289,7 +305,11 @@ class Procedures:
         return parse_answer((await self._query_all([call]))[0].value)
 
     async def _query_all(self, calls: list[Call]) -> list[Answer]:
-        return await self._core.query(*calls)
+        try:
+            return await self._core.query(*calls)
+        except OperationRefused:
+            _check_no_str(*calls)
+            raise
 
     async def _update(
         self,
@@ -330,6 +350,9 @@ class Procedures:
             reply = parse_answer(await self._core.update(call))
         except NoRoom:
             return await self._unless_done(cred, home, Reply(nfsstat3.NFS3ERR_NOSPC))
+        except OperationRefused:
+            _check_no_str(call)
+            raise
         for obj in reply.removed():
             self._removed(obj)
         return reply

@@ -8,6 +8,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, createmode3, ftype3, nfsstat3, sattr3
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
 from tests.support.local_qu import START_NS
 from tests.support.metadata import ROOT_USER, N
@@ -143,3 +144,25 @@ async def test_credentials(there, bad):
         await service.setattr(bad, file, sattr3(mode=0o644))
     with pytest.raises(ValueError, match="no operation can carry"):
         await service.lookup(bad, ROOT, b"f")
+
+
+async def test_a_str_is_a_type_error_that_older_programs_catch_as_a_refusal(there):
+    service, file = there
+    for procedure, *arguments in (
+        (service.lookup, ROOT, "f"),
+        (service.mkdir, ROOT, "g"),
+        (service.symlink, ROOT, b"g", sattr3(), "target"),
+        (service.remove, ROOT, "f"),
+        (service.rename, ROOT, b"f", ROOT, "g"),
+        (service.setxattr, file, "user.a", b""),
+    ):
+        with pytest.raises(TypeError) as raised:
+            await procedure(ROOT_USER, *arguments)
+        assert isinstance(raised.value, OperationRefused)
+
+
+async def test_a_refusal_without_a_str_is_not_blamed_on_one(there):
+    service, _ = there
+    with pytest.raises(OperationRefused) as raised:
+        await service.lookup(ROOT_USER, ROOT, None)
+    assert not isinstance(raised.value, TypeError)
