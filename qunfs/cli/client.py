@@ -125,7 +125,7 @@ def add(
     first: First,
     second: Second = None,
     rights: Annotated[Rights, typer.Option(help="ro: the client is read-only.")] = Rights.READ_WRITE,
-    squash: Annotated[Squash, typer.Option(help="root: it may not act for user or group 0.")] = Squash.NONE,
+    squash: Annotated[Squash, typer.Option(help="With root or all, it may not act for user or group 0.")] = Squash.NONE,
     uids: Annotated[str | None, typer.Option(metavar="LOW-HIGH", help="Users it may act for; all by default.")] = None,
     gids: Annotated[str | None, typer.Option(metavar="LOW-HIGH", help="Groups it may act for; all by default.")] = None,
     volume: Annotated[str | None, typer.Option(metavar="/PATH", help="Confine it to this directory.")] = None,

@@ -33,7 +33,13 @@ def resize(
         int | None, typer.Option("-b", min=0, metavar="N", help="Lying servers to tolerate; unchanged by default.")
     ] = None,
     faulty: Annotated[
-        int | None, typer.Option("-t", min=0, metavar="N", help="Faulty servers to tolerate; -b's value if given.")
+        int | None,
+        typer.Option(
+            "-t",
+            min=0,
+            metavar="N",
+            help="Faulty servers to tolerate; by default the same as -b, or unchanged without -b.",
+        ),
     ] = None,
     servers: Annotated[
         str | None,

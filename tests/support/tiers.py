@@ -20,7 +20,7 @@ class Tier(IntEnum):
     MEDIUM = 1
     """Twelve minutes."""
     FULL = 2
-    """The tier that CI runs.  At most 40 minutes, including setup."""
+    """The tier that CI runs.  About 55 minutes, including compilation."""
     LONG = 3
     """All tests."""
 

@@ -14,7 +14,7 @@ FaultyOption = Annotated[
         "-t",
         parser=faults,
         metavar="T",
-        help="Faulty servers to tolerate, lying ones included: 2, 1-3; B by default.",
+        help="Faulty servers to tolerate, lying ones included, such as 2 or 1-3; B by default.",
     ),
 ]
 UnderOption = Annotated[
@@ -22,7 +22,7 @@ UnderOption = Annotated[
     typer.Option(
         "--under",
         metavar="FAULTS",
-        help="Some of healthy,dead,lying: T servers die, or B begin to lie, during the run.",
+        help="States to measure, with commas: healthy, dead (T servers die during the run), lying (B begin to lie).",
     ),
 ]
 

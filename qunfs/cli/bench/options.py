@@ -92,7 +92,9 @@ ONE_TO_PEAK: Final = Numbers([1, 4, 16])
 
 FaultsOption = Annotated[
     Numbers,
-    typer.Option("--faults", "-b", parser=faults, metavar="B", help="Lying servers to tolerate: 1, 0-5, 0,2."),
+    typer.Option(
+        "--faults", "-b", parser=faults, metavar="B", help="Lying servers to tolerate, such as 1 or 0-5 or 0,2."
+    ),
 ]
 OneLevelOption = Annotated[
     int, typer.Option("--faults", "-b", min=0, max=FAULTS_MAX, metavar="B", help="Lying servers to tolerate.")
