@@ -137,17 +137,23 @@ async def post_losses(cluster: Cluster, client: str, losses: Mapping[str, int]) 
                 await notices.post(registers, scrubbing.REGISTER, client, fields | raised)
 
 
-async def carry_losses(old: Cluster, new: Cluster, client: str) -> None:
-    """Publish at the new servers of a resize which losses the last scrub found, since a resize restores none."""
+async def carry_losses(old: Cluster, new: Cluster, client: str) -> bool:
+    """Publish the known losses at the new servers of a resize, which restores none.  Return whether that succeeded."""
     assert old.resize is not None
     # The old servers admit only the key that has sealed them.  The other clients are needed to verify signatures.
     sealed = replace(old, clients=(old.resize.seal, *old.clients), stamp=None)
+    blocks = BlockClient(sealed, old.resize.seal.name)
     with move_on_if_stalled(_POST_S), suppress(QunfsError):
         async with open_registers(sealed, client=old.resize.seal.name) as registers:
-            last, missing = await _last_scrub(registers), await _missing_blocks.read(registers)
-        await post_losses(new, client, {name: last.get(name, 0) for name in ("blocks", *_LOSSES)})
-        if missing.cause:
-            await _post_missing(new, client, missing.cause)
+            last = await _last_scrub(registers)
+            await post_losses(new, client, {name: last.get(name, 0) for name in ("blocks", *_LOSSES)})
+            async with blocks.running(connect_s=CONNECT_S):
+                cause = await _missing_blocks.cause_at(registers, BlockServerGroup(blocks))
+        async with open_registers(new, client=client) as registers:
+            if cause or await _missing_blocks.read(registers) == _missing_blocks.NOT_CARRIED:
+                return await _missing_blocks.write(registers, cause)
+            return True
+    return False
 
 
 async def _post_missing(cluster: Cluster, client: str, cause: str = _missing_blocks.LOAD) -> None:

@@ -155,8 +155,10 @@ class ResizeRun:
         self._reach(_OPENED)
         time.sleep(_FOLLOWING_S)
         self.is_unchecked = self._old.replicates_contents
-        if self.is_unchecked and (admin := keeper_here(self._new, self.client)):
-            trio.run(carry_losses, self._old, self._new, admin)
+        if self.is_unchecked:
+            admin = keeper_here(self._new, self.client)
+            if not (admin and trio.run(carry_losses, self._old, self._new, admin)):
+                self._say("status will not show missing contents until an admin runs: qunfs contents scrub DIR --quick")
         if self.is_unchecked and not self.skip_check:
             self._require(steps := trio.run(self._check_snapshots), True)
             self.is_unchecked = bool(steps)

@@ -44,7 +44,7 @@ _EXPANSION_MAX: Final = 200
 """Maximum ratio of the bytes read to the size of the files.  Forged objects could all share one large state."""
 _CACHED_VERSIONS: Final = 1_000
 _RETIRED: Final = "it is from before a resize"
-_UNRELATED: Final = "it has no data of the present servers, and may be from before a resize"
+_UNRELATED: Final = "it has no data of the present servers, and may be from before a resize or from a cancelled one"
 
 
 @dataclass(slots=True)
@@ -91,7 +91,9 @@ def salvage(
     with closing(Salvage(cluster.quorums, genesis)) as versions, NamespaceCopy(cluster.n) as copy:
         origins: list[tuple[Disk, Origin]] = []
         sources: list[tuple[Path, str]] = []
-        for place, directories in _places(cluster, copies):
+        own: set[int] = set()
+        for server, directories in _places(cluster, copies):
+            place = server
             for directory in directories:
                 if _is_retired(cluster, directory):
                     report.append(f"{directory} is not used: {_RETIRED}")
@@ -103,9 +105,11 @@ def salvage(
                 owner = place if origin.owner is None else origin.owner
                 assert owner is not None
                 place = owner if place is None else place
+                if server is not None:
+                    own.add(len(origins))
                 origins.append((Disk(owner, place, is_damaged=bool(fault)), origin))
                 sources.append((directory, f"{directory}, of server {owner}: {fault or 'read'}"))
-        used, is_latest = _of_present_servers(cluster, versions, [disk for disk, _ in origins])
+        used, is_certain = _of_present_servers(cluster, versions, [disk for disk, _ in origins], own)
         versions._retain(used, len(origins))
         report += [line if i in used else f"{path} is not used: {_UNRELATED}" for i, (path, line) in enumerate(sources)]
         if not (origins := [origins[i] for i in used]):
@@ -117,8 +121,8 @@ def salvage(
         set_aside, doubts = versions.fill(copy, chooser, show), versions.doubts(copy)
         if not chooser.is_complete:
             doubts.append("too few servers have current, undamaged data: updates may be missing; add more with --data")
-        if not is_latest:
-            doubts.append("a disk that is not used claims to be from a later resize: check that the others are current")
+        if not is_certain:
+            doubts.append("the disks do not prove which resize is in effect: check that those read are current")
         written = trio.run(write_copy, copy, file, show, not doubts, cluster.key_fingerprint)
         written.set_aside = set_aside
         return written, report + doubts
@@ -131,24 +135,34 @@ def _is_retired(cluster: Cluster, directory: Path) -> bool:
     return any(number.isdecimal() and int(number) <= cluster.server_set for number in numbers)
 
 
-def _of_present_servers(cluster: Cluster, versions: Salvage, disks: Sequence[Disk]) -> tuple[list[int], bool]:
-    """Return the numbers of the disks that were filled by the last resize, and whether no other claims a later one.
+def _of_present_servers(
+    cluster: Cluster, versions: Salvage, disks: Sequence[Disk], own: set[int]
+) -> tuple[list[int], bool]:
+    """Return the numbers of the present servers' disks, and whether that is certain.  ``own`` are in their folders.
 
-    A resize writes every object anew, so disks from before and after it share no version.  Its counter dates it.
+    A resize writes every object anew, so disks from before and after it share no version.  Its counter dates it, but
+    the latest one may have been cancelled.
     """
-    if cluster.server_set == 1:
-        return list(range(len(disks))), True
+    every = set(range(len(disks)))
     dates = [versions._updated_us(disk, WITNESS) for disk in range(len(disks))]
+    if not any(dates):
+        return sorted(every), cluster.server_set == 1
 
-    def rank(group: set[int]) -> tuple[int, int]:
-        """Return the latest date that b+1 places confirm, and the latest that any claims."""
+    def confirmed(group: set[int]) -> int:
+        """Return the latest date that b+1 places confirm, or 0."""
         places = {dates[one]: [disks[other].place for other in group if dates[other] >= dates[one]] for one in group}
-        confirmed = [date for date, some in places.items() if cluster.quorums.exceeds_malevolent(mask_of(some))]
-        return max(confirmed, default=0), max(places)
+        return max(date if cluster.quorums.exceeds_malevolent(mask_of(some)) else 0 for date, some in places.items())
+
+    def rank(group: set[int]) -> tuple[bool, int, int, int]:
+        folders = len({disks[one].place for one in group & own})
+        return confirmed(group) > 0, folders, confirmed(group), max(dates[one] for one in group)
 
     resized = [group for group in versions._groups(len(disks)) if any(dates[one] for one in group)]
-    used = sorted(max(resized, key=rank, default=set()))
-    return used, any(dates[one] == max(dates) for one in used)
+    if cluster.server_set == 1:
+        later = [group for group in resized if confirmed(group) and not group & own]
+        return sorted(every.difference(*later) or every), not later
+    used = max(resized, key=rank)
+    return sorted(used), len(resized) == 1 or (bool(used & own) and any(dates[one] == max(dates) for one in used))
 
 
 def _places(cluster: Cluster, copies: Sequence[Path]) -> list[tuple[int | None, list[Path]]]:

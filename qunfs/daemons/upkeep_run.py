@@ -136,7 +136,12 @@ def _has_losses(cluster: Cluster, client: str) -> bool:
     codes = {problem.code for problem in problems(view)}
     if Code.BLOCKS_LOST in codes or view.records.is_scrub_unverified:
         return True
-    found_by_scrub = codes & {Code.FILES_UNREADABLE, Code.SNAPSHOTS_DAMAGED, Code.COPIES_MISSING}
+    found_by_scrub = codes & {
+        Code.FILES_UNREADABLE,
+        Code.SNAPSHOTS_DAMAGED,
+        Code.COPIES_MISSING,
+        Code.CONTENTS_UNCONFIRMED,
+    }
     return bool(found_by_scrub) and Code.UPKEEP_FAILED not in codes
 
 

@@ -86,6 +86,11 @@ class Code(Enum):
         NONE,
         "keep the old cluster and remove no files until you have run: qunfs contents scrub DIR --quick --from OLD",
     )
+    CONTENTS_UNCONFIRMED = (
+        WARNING,
+        NONE,
+        "scrub, adding --from OLD if a copy is unfinished: qunfs contents scrub DIR --quick",
+    )
     FILES_UNREADABLE = (
         WARNING,
         NONE,
@@ -105,6 +110,7 @@ class Code(Enum):
     )
     BLOCKS_UNKNOWN = UNKNOWN, BLOCKS, "upgrade it, or run this command on a client's machine"
     SCRUB_UNKNOWN = UNKNOWN, NONE, "when operations work, run: qunfs contents scrub DIR --quick"
+    NO_CONTENTS_KEY = UNKNOWN, NONE, "copy contents.key from another client's folder, or from your backup"
     NO_CLIENT_KEYS = UNKNOWN, NONE, "run this command on a client's machine to see those"
     CLIENT_OUTDATED = NOTICE, CONFIG, "bring the newest cluster.toml there"
     CLIENT_CUT_OFF = NOTICE, CONFIG, "bring it the newest cluster.toml, or check its network"

@@ -239,7 +239,7 @@ async def _read_records(cluster: Cluster, client: str, seconds: float, found: Pu
         with move_on_if_stalled(seconds), suppress(QunfsError):
             if scrub := await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0}):
                 found.scrub = {**scrub, "suspects": mount_heartbeats.suspects_in(scrub, cluster.n)}
-            found._awaits_contents = (await _missing_blocks.read(registers)).cause == _missing_blocks.LOAD
+            found._missing_cause = (await _missing_blocks.read(registers)).cause
             found.gc = await notices.read(registers, garbage_collection.REGISTER, garbage_collection.NOTICE) or None
             for job in jobs_on(cluster):
                 if (record := await job_records.read(registers, job)) and record.at:

@@ -33,12 +33,12 @@ _BLOCK: Final = b"qunfs status --check"
 
 
 async def run_probe(cluster: Cluster, client: Client, seconds: float, result: ProbeResult) -> None:
-    """Probe the replicas and the block servers concurrently, and store the outcome in ``result``.
-
-    Raises LocalError if the client lacks the right contents key, without which it could read no file.
-    """
-    if cluster.replicates_contents:
-        cluster.contents_key(client.name)
+    """Probe the replicas and the block servers concurrently, and store the outcome in ``result``."""
+    try:
+        if cluster.replicates_contents:
+            cluster.contents_key(client.name)
+    except LocalError as error:
+        result._key_failure = str(error)
 
     async def blocks() -> None:
         result.block_failures = await probe_blocks(cluster, client, seconds)

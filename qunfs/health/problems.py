@@ -20,6 +20,7 @@ from qunfs.protocol.model.evidence import Ground
 from qunfs.protocol.model.quorum import mask_of, servers_of
 from qunfs.snapshots.catalog import SKEW_NS
 from qunfs.snapshots.schedule import is_missed
+from qunfs.upkeep import _missing_blocks
 from qunfs.upkeep.schedule import period_s
 from qunfs.upkeep.scrubbing import WITHHOLDS
 from qunfs.upkeep.shortage import is_out_of_quota, shortage_of
@@ -118,6 +119,8 @@ def _of_resize(view: ClusterView) -> Iterator[Problem]:
 def _of_service(view: ClusterView) -> Iterator[Problem]:
     """Yield cluster-wide availability problems.  A test read and write (probe) overrides the replicas' reports."""
     status = view.status
+    if view.probe and view.probe._key_failure:
+        yield Problem(Code.NO_CONTENTS_KEY, None, f"this client can read no file: {view.probe._key_failure}")
     if view.probe and view.probe.failure:
         yield Problem(Code.UNAVAILABLE, None, view.probe.failure)
     elif view.probe is None and (waiting := replicas.what_is_missing(status)):
@@ -307,8 +310,10 @@ def _of_quotas(view: ClusterView) -> Iterator[Problem]:
 def _of_scrub(view: ClusterView) -> Iterator[Problem]:
     if view.has_client_keys and not view.records.is_complete:
         yield Problem(Code.SCRUB_UNKNOWN, None, "the outcome of the last scrub could not be read or verified")
-    if view.records._awaits_contents:
+    if view.records._missing_cause == _missing_blocks.LOAD:
         yield Problem(Code.CONTENTS_NOT_FETCHED, None, "a dump was loaded, and no scrub has found all its contents")
+    elif view.records._missing_cause == _missing_blocks.UNVERIFIED:
+        yield Problem(Code.CONTENTS_UNCONFIRMED, None, "the record of whether contents are missing cannot be verified")
     for code, key, noun, text in (
         (Code.FILES_UNREADABLE, "lost_files", "file", "that cannot be read in full"),
         (Code.SNAPSHOTS_DAMAGED, "damaged_snapshots", "snapshot", "that cannot be read in full"),

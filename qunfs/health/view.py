@@ -53,8 +53,8 @@ class PublishedRecords:
     has_all_mounts: bool = False
     running: dict[str, Notice] = field(default_factory=dict)
     """The progress of each running job."""
-    _awaits_contents: bool = False
-    """True if a dump was loaded, and no scrub has found all of its blocks since."""
+    _missing_cause: str = ""
+    """The cause in the record of missing blocks."""
 
 
 @dataclass
@@ -64,6 +64,7 @@ class ProbeResult:
     failure: str | None = None
     block_failures: dict[int, str] = field(default_factory=dict)
     liars: set[int] = field(default_factory=set)
+    _key_failure: str | None = None
 
 
 class ResizeStage(StrEnum):

@@ -11,6 +11,7 @@ from typing import Final
 
 from qunfs.base.paths import sync_directory
 from qunfs.cluster import Cluster
+from qunfs.cluster.model import is_keeper
 from qunfs.net.connection import Connection
 from qunfs.protocol.model.errors import MalformedMessage, StorageError
 from qunfs.registers.messages import (
@@ -48,9 +49,10 @@ def _confined_prefixes(cluster: Cluster) -> dict[int, bytes]:
     return {client.index: f"mounts/{client.name}/".encode() for client in cluster.clients if client.volume}
 
 
-def _owners(cluster: Cluster) -> dict[bytes, int]:
-    """Map the register with each client's proofs against servers to that client, so that no other can erase them."""
-    return {f"mounts/{client.name}/proofs".encode(): client.index for client in cluster.clients}
+def _owners(cluster: Cluster) -> dict[bytes, set[int]]:
+    """Map registers to their only writers: each client's proofs against servers, and the record that holds gc back."""
+    proofs = {f"mounts/{client.name}/proofs".encode(): {client.index} for client in cluster.clients}
+    return proofs | {b"contents/missing": {client.index for client in cluster.clients if is_keeper(client)}}
 
 
 class RegisterService:
@@ -135,7 +137,7 @@ class RegisterService:
         kind, number, key, _, _ = parse_request_untrusted(payload)
         name = key[VARIANT_BYTES:]
         if kind != READ:
-            if not name.startswith(self._confined.get(client, b"")) or self._owners.get(name, client) != client:
+            if not name.startswith(self._confined.get(client, b"")) or client not in self._owners.get(name, {client}):
                 return pack_reply(number, READ_ONLY)
             if self._cluster.resize is not None and not name.startswith(_OWN_PREFIXES):
                 return pack_reply(number, CANNOT_MOVE)

@@ -85,13 +85,16 @@ async def _record_missing(
     registers: Registers, before: _missing_blocks.Record, done: ScrubResult, has_losses: bool
 ) -> bool:
     """Update the record of missing blocks after a scrub, and return whether the servers may forget their losses."""
-    was_loaded = before.cause == _missing_blocks.LOAD
-    if not (done.lost or done.damaged_snapshots):
-        if before.cause and before == await _missing_blocks.read(registers):  # A newer one may be of other blocks.
-            await _missing_blocks.write(registers, "")
-    elif has_losses or was_loaded:
-        cause = _missing_blocks.LOAD if was_loaded and done.lost else _missing_blocks.LOSS
-        return await _missing_blocks.write(registers, cause)
+    if (now := await _missing_blocks.read(registers)) == _missing_blocks.UNREAD:
+        return not (done.lost or done.damaged_snapshots)
+    cause = now.cause
+    # A newer record may be of other blocks, and a short block may have no copy but the one at the source.
+    if cause and now == before and not (done.lost or done.short):
+        cause = _missing_blocks.LOSS if done.damaged_snapshots else ""
+    if has_losses and (done.lost or done.damaged_snapshots):  # The new date keeps an earlier scrub from clearing it.
+        return await _missing_blocks.write(registers, cause or _missing_blocks.LOSS)
+    if cause != now.cause:
+        await _missing_blocks.write(registers, cause)
     return True
 
 

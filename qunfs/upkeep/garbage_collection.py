@@ -96,7 +96,7 @@ async def _require_that_no_node_returns(survey: ReferenceScan) -> None:
     elif cause == _missing_blocks.LOAD:
         why = "a dump was loaded: fetch its blocks (qunfs contents scrub DIR --quick --from OLD)"
     elif cause:
-        why = "block servers have lost blocks: bring those back"
+        why = "blocks may have been lost or not yet copied: bring those back"
     else:
         return
     raise LocalError(
@@ -107,14 +107,8 @@ async def _require_that_no_node_returns(survey: ReferenceScan) -> None:
 
 async def _cause_of_missing_blocks(survey: ReferenceScan) -> str:
     """Return why real blocks are missing, or an empty string if none is known to be."""
-    losses = []
-
-    async def ask(server: int) -> None:
-        losses.append((await survey.holders.blocks.condition(server)).losses)
-
-    await survey.holders.each(ask)  # Ask them first, because a scrub writes the record before it clears their losses.
     async with open_registers(survey.core.cluster, client=survey.core.principal.name) as registers:
-        return (await _missing_blocks.read(registers)).cause or (_missing_blocks.LOSS if any(losses) else "")
+        return await _missing_blocks.cause_at(registers, survey.holders)
 
 
 def require_right_clock(now_ns: int) -> None:

@@ -284,12 +284,12 @@ def test_another_clusters_data_is_not_used(ruin: Ruin) -> None:
     assert ruin.salvage(code=4) == ruin.lines
 
 
-def write_set(ruin: Ruin, number: int, servers: Iterable[int], is_dated: bool = True) -> list[Path]:
+def write_set(ruin: Ruin, number: int, servers: Iterable[int], is_dated: bool = True, present: int = 3) -> list[Path]:
     """Write disks of a set of servers.  Those of earlier sets have later versions, in which the root is empty."""
     ruin.cluster = replace(ruin.cluster, server_set=number)
     ruin.write(servers, without=ruin.rows)
     rows = dict(ruin.rows)
-    if number < 3:
+    if number < present:
         rows[ROOT] = {key: value for key, value in rows[ROOT].items() if not key.startswith(b"e")}
     if number > 1 and is_dated:
         rows[WITNESS] = {duplicate_requests.ENTRIES: duplicate_requests._entry(1, number, False, b"")}
@@ -319,6 +319,26 @@ def test_one_disk_cannot_claim_a_later_resize(ruin: Ruin) -> None:
     forged = write_set(ruin, 4, [5])
     write_set(ruin, 3, range(4))
     assert salvage_of_set(ruin, forged) == (ruin.lines, forged, False)
+
+
+@pytest.mark.parametrize(("present", "in_folders"), [(3, 4), (3, 1), (1, 4)])
+def test_disks_of_a_cancelled_resize_are_left_out(ruin: Ruin, present: int, in_folders: int) -> None:
+    cancelled = write_set(ruin, 4, (4, 5))
+    current = write_set(ruin, present, range(4), present=present)
+    copies = [data.rename(ruin.file.with_name(data.parent.name)) for data in current[in_folders:]]
+    assert salvage_of_set(ruin, cancelled + copies) == (ruin.lines, cancelled, False)
+
+
+def test_a_choice_by_date_alone_is_in_doubt(ruin: Ruin) -> None:
+    cancelled = write_set(ruin, 4, range(4))
+    copies = [data.rename(ruin.file.with_name(data.parent.name)) for data in write_set(ruin, 3, range(2))]
+    assert not salvage_of_set(ruin, cancelled + copies)[2]
+
+
+@pytest.mark.parametrize("count", [1, 4])
+def test_disks_without_the_date_of_their_resize_are_used(ruin: Ruin, count: int) -> None:
+    write_set(ruin, 3, range(count), is_dated=False)
+    assert salvage_of_set(ruin, []) == (ruin.lines, [], False)
 
 
 def test_sealed_disks_do_not_outvote_the_only_current_one(ruin: Ruin) -> None:

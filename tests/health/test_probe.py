@@ -10,7 +10,6 @@ from qunfs import cluster
 from qunfs.driver.timeouts import LinkMonitor
 from qunfs.health import probe
 from qunfs.health.view import ProbeResult
-from qunfs.protocol.model.errors import LocalError
 
 FAR_S = 3
 """The delay of a server that is still in its handshake when the probe begins."""
@@ -51,5 +50,6 @@ async def test_the_probe_needs_the_contents_key(tmp_path, text):
     made = cluster.create(tmp_path / "c", b=0, contents="replicated")
     key = made.client_directory("client-1") / "contents.key"
     key.write_text(text) if text else key.unlink()
-    with pytest.raises(LocalError, match=key.name):
-        await probe.run_probe(made, made.client(), 0.1, ProbeResult())
+    await probe.run_probe(made, made.client(), 0.1, result := ProbeResult())
+    assert result._key_failure
+    assert result.failure, "the outage is found too"

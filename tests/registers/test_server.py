@@ -1,6 +1,7 @@
 """The rules that simulated runs, whose clients are correct and whose values are few, do not reach."""
 
-from contextlib import suppress
+from contextlib import closing, suppress
+from dataclasses import replace
 from random import Random
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -16,7 +17,7 @@ from qunfs.registers import messages
 from qunfs.registers.channels import ReliableChannels
 from qunfs.registers.client import RegisterClient, Unsettled
 from qunfs.registers.limits import READ_TRIES, WINDOW
-from qunfs.registers.records import key_of, latest_time, new_record
+from qunfs.registers.records import VARIANT_BYTES, key_of, latest_time, new_record
 from qunfs.registers.rounds import Round
 from qunfs.registers.server import RegisterServer
 from qunfs.registers.table import Table, cost
@@ -217,3 +218,15 @@ def test_damaged_messages_raise_nothing_but_malformed_message(server, variant):
             with suppress(MalformedMessage):
                 client.receive(each, damaged(server.step(1, damaged(payload), NOW)), second)
     assert completed > 500
+
+
+@pytest.mark.parametrize(("squash", "status"), [("none", messages.OK), ("root", messages.READ_ONLY)])
+def test_only_admin_clients_record_missing_blocks(tmp_path, squash, status):
+    made = cluster.create(tmp_path, b=0)
+    made.data_directory(0).mkdir()
+    key = X[:VARIANT_BYTES] + b"contents/missing"
+    with closing(
+        RegisterService(replace(made, clients=(replace(made.client(), squash=squash),)), 0, "async")
+    ) as service:
+        reply = service._reply(1, messages.pack_store(1, key, record(1, key=key)), 0.0, NOW)
+    assert messages.parse_reply_untrusted(reply)[1] == status

@@ -2,6 +2,7 @@
 
 import os
 import signal
+import time
 
 import pytest
 import trio
@@ -10,7 +11,9 @@ from qunfs.admin import contents
 from qunfs.admin.resize import ResizeRun
 from qunfs.block_server.supervisor import block_pid
 from qunfs.blocks.names import name_of
+from qunfs.blocks.tree import split
 from qunfs.cluster import config_updates
+from qunfs.cluster.model import LOSS_NOTICE
 from qunfs.daemons import upkeep_run
 from qunfs.host import processes
 from qunfs.objects.ids import ROOT
@@ -19,7 +22,7 @@ from qunfs.resize.blocks import BlockMover
 from tests.support.intruder import OPERATOR, Forger, directory, some_id
 from tests.support.resizing import resized_by_command
 from tests.support.snapshot_cluster import remove_all, running
-from tests.support.upkeep_cluster import User
+from tests.support.upkeep_cluster import DATA, User
 
 pytestmark = pytest.mark.full
 
@@ -89,6 +92,24 @@ def test_lost_files_that_fsck_has_found_are_still_known_afterwards(options):
         resize(0, *options)
         assert {"FILES_UNREADABLE", "CONTENTS_NOT_FETCHED"} <= set(problems())
         assert upkeep_run.look(site.cluster, "client-1", "scrub").failures == 1, "a scrub is due at once"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("doubt", ["none", "loss", "no_admin"])
+def test_gc_waits_for_index_blocks_after_a_resize_in_any_doubt(doubt, monkeypatch):
+    async def lose_index(user):
+        _, name = split((await user.write(b"file", DATA)).root)
+        await user.blocks.condemn(0, [name], time.time_ns())
+        assert all(await user.blocks.delete(0, [name], time.time_ns()))
+
+    with running(0) as site, resized_by_command(site) as resize:
+        site.do(lose_index)
+        if doubt == "loss":
+            (site.cluster.blocks_directory(0) / LOSS_NOTICE).touch()
+        elif doubt == "no_admin":
+            monkeypatch.setattr("qunfs.admin.resize.keeper_here", lambda *_: None)
+        resize(0, "--skip-check", "--force")
+        site.text("contents gc", code=int(doubt != "none"))
 
 
 def test_a_check_that_runs_into_a_quota_keeps_the_old_servers_for_another_client(monkeypatch):

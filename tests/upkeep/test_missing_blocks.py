@@ -12,7 +12,10 @@ from qunfs.blocks import tree
 from qunfs.blocks.client import BlockClient
 from qunfs.cluster.model import LOSS_NOTICE
 from qunfs.driver.registers import open_registers
-from qunfs.upkeep import _missing_blocks, garbage_collection
+from qunfs.protocol.model.errors import LocalError
+from qunfs.snapshots import scrubbing
+from qunfs.upkeep import _missing_blocks, garbage_collection, notices
+from qunfs.upkeep.scrubbing import ScrubResult
 from tests.support.clusters import started, temporary_replicas
 from tests.support.upkeep_cluster import AT_ONCE, DATA, UpkeepCluster, User, said_here, total
 
@@ -76,6 +79,38 @@ def test_a_forged_record_counts_as_a_loss(house):
     house.do(write_without_index)
     trio.run(forge)
     house.text("contents gc", *AT_ONCE, code=1)
+
+
+@pytest.mark.long
+def test_status_warns_after_the_loading_client_is_removed(house):
+    said_here("client", "add", house.cluster.directory, "loader")
+    trio.run(contents._post_missing, cluster.load(house.cluster.directory), "loader")
+    said_here("client", "remove", house.cluster.directory, "loader")
+    assert "CONTENTS_UNCONFIRMED" in codes(house)
+    house.json("contents scrub", "--quick")
+    assert not codes(house)
+
+
+@pytest.mark.long
+def test_only_admin_clients_write_the_record(house):
+    said_here("client", "add", house.cluster.directory, "plain", "--squash", "root")
+    with pytest.raises(LocalError):
+        trio.run(contents._post_missing, cluster.load(house.cluster.directory), "plain")
+    house.do(write_without_index)
+    assert total(house.collect_at_once(), "deleted") >= 3
+
+
+@pytest.mark.parametrize("found", [{"short": 1}, {"lost": [(1, "file")]}], ids=["short", "lost"])
+def test_a_scrub_during_a_copy_leaves_the_record_alone(house, found):
+    async def check():
+        async with open_registers(house.cluster) as registers:
+            before = _missing_blocks.Record(_missing_blocks.LOAD, 9)
+            await notices.post(registers, _missing_blocks._REGISTER, "client-1", before._asdict())
+            for result, cause in ((found, before.cause), ({}, ""), (found, "")):  # The second scrub is the copy.
+                await scrubbing._record_missing(registers, before, ScrubResult([], **result), False)
+                assert (await _missing_blocks.read(registers)).cause == cause
+
+    trio.run(check)
 
 
 def test_an_index_block_that_arrives_behind_the_scan_counts(house, monkeypatch):

@@ -1,14 +1,19 @@
 """Broken collectors and pushes.  Their killers need a cluster, so none is quick."""
 
+import dataclasses
+
 from qunfs.admin import contents
+from qunfs.blocks import tree
 from qunfs.blocks.client import BlockClient
 from qunfs.cluster import Cluster
 from qunfs.health import probe
 from qunfs.scan.object_lists import Census
+from qunfs.server import registers as register_service
 from qunfs.snapshots import scrubbing
-from qunfs.upkeep import garbage_collection, pushing, server_group
+from qunfs.upkeep import _missing_blocks, garbage_collection, pushing, server_group
 from qunfs.upkeep.inventory import BlockInventory
 from qunfs.upkeep.reference_scan import ReferenceScan
+from qunfs.upkeep.scrubbing import Scrub
 from qunfs.upkeep.server_group import BlockServerGroup
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -175,4 +180,45 @@ def checks_need_no_contents_key() -> None:
 )
 def resizes_forget_missing_blocks() -> None:
     """The new servers collect the blocks of an unfinished copy."""
-    replace(contents._post_missing, _nothing, inside=contents.carry_losses)
+    replace(_missing_blocks.cause_at, _nothing, inside=contents.carry_losses)
+
+
+@mutant(
+    "the record counts as set after a resize",
+    WHERE,
+    "tests/resize/test_snapshots.py::test_gc_waits_for_index_blocks_after_a_resize_in_any_doubt[no_admin]",
+    quick=False,
+)
+def new_servers_miss_nothing() -> None:
+    """A resize that cannot carry the record clears it."""
+    assert _missing_blocks.NOT_CARRIED
+    _missing_blocks.NOT_CARRIED = _missing_blocks.Record("")
+
+
+@mutant(
+    "short blocks keep the record", WHERE, f"{MISSING}a_scrub_during_a_copy_leaves_the_record_alone[short]", quick=False
+)
+def short_blocks_have_arrived() -> None:
+    """A copy to full servers counts as finished."""
+    wrap(
+        scrubbing._record_missing,
+        lambda real, at, before, done, losses: real(at, before, dataclasses.replace(done, short=0), losses),
+    )
+
+
+@mutant(
+    "only admins write the record",
+    WHERE,
+    "tests/registers/test_server.py::test_only_admin_clients_record_missing_blocks",
+    quick=False,
+)
+def any_client_records_losses() -> None:
+    """Any client can stop gc."""
+    returns(register_service._owners, {})
+
+
+@mutant("index blocks are fetched first", WHERE, LOADED, quick=False)
+def copies_go_in_name_order() -> None:
+    """No garbage is collected until a long copy ends."""
+    returns(tree.downwards, (), inside=Scrub.run)
+    returns(BlockInventory._is_node, False)

@@ -114,3 +114,9 @@ def salvage_mixes_server_sets() -> None:
 def salvage_reads_sealed_disks() -> None:
     """Two retired disks displace the last current one."""
     returns(salvage._is_retired, False)
+
+
+@mutant("the servers' folders outrank a date", DISKS, f"{COMMAND}disks_of_a_cancelled_resize_are_left_out[3-4]")
+def salvage_takes_the_latest_resize() -> None:
+    """Two disks of a cancelled resize displace four current ones."""
+    wrap(salvage._of_present_servers, lambda real, cluster, versions, disks, _: real(cluster, versions, disks, set()))
