@@ -12,6 +12,7 @@ import pytest
 
 from qunfs.bench.harness.result_format import document, save
 from qunfs.bench.report.attack_table import WORKS
+from qunfs.bench.report.published_results import NFS_US, POSTMARK_PER_S
 from qunfs.bench.system import processes_of
 from qunfs.host import mounts
 from tests.support.bench_results import record
@@ -59,11 +60,11 @@ def test_the_worst_attack_counts_and_figures_without_results_go(tmp_path):
     ended = script("build-figures", tmp_path, "--root", top)
     assert (ended.returncode, "there is no room.json" in ended.stderr) == (0, True)
     page = (top / "README.md").read_text()
-    assert "| 1 client, `b=1` | 0.40 | 0.40 | 0.40 |\n| 1 server, `b=1` | 0.90 | 0.90 | 0.90 |\n" in page
+    assert "client, `b=1` | 0.40 | 0.40 | 0.40 |\n| beside 1 attacking server, `b=1` | 0.90 | 0.90 | 0.90 |\n" in page
     assert "\nold\n" not in page
 
 
-def test_an_attack_counts_by_its_median_and_the_worst_round_is_named(tmp_path):
+def test_an_attack_counts_by_its_median_and_the_worst_round_is_shown(tmp_path):
     def beside(variant, *shares):
         same = {"variant": variant, "attackers": 1, "goodput_share": sorted(shares)[1], "repeat": 3}
         runs = [{"goodput_share": share} for share in shares]
@@ -74,8 +75,8 @@ def test_an_attack_counts_by_its_median_and_the_worst_round_is_named(tmp_path):
     top = checkout(tmp_path / "top", "attack")
     assert script("build-figures", tmp_path, "--root", top).returncode == 0
     page = (top / "README.md").read_text()
-    assert "| 1 server, `b=1` | 0.50 | 0.50 | 0.50 |" in page
-    assert "The worst single round left 0.25, with `newer-barriers`." in page
+    assert "| beside 1 attacking server, `b=1` | 0.50 | 0.50 | 0.50 |" in page
+    assert " 0.25 " in page
 
 
 def test_figures_are_written_without_further_rivals_and_a_changed_one_is_noticed(tmp_path):
@@ -114,6 +115,7 @@ def test_the_summary_is_marked_where_either_side_of_a_ratio_was_disturbed(tmp_pa
 def test_the_summary_has_replicated_contents_with_fsync_except_in_its_last_row(tmp_path):
     def one(workload, share, contents="replicated", **more):
         same = {"variant": "fuse", "durability": "sync", "entries": 1200, "delay_ms": 1}
+        same |= {"opens": 20, "runs": [{"stale_opens": 0, "ops_per_s": 1}]}
         return record(workload, contents=contents, share_of_glusterfs=share) | same | more
 
     work = [one("work", 5, "local"), one("work", 9, durability="async"), one("work", 2)]
@@ -141,6 +143,33 @@ def test_the_figures_name_their_commit_or_else_their_version(tmp_path, commit, n
     assert re.findall(r"0123abcd|7\.7\.7", (top / "README.md").read_text()) == [named]
 
 
+def test_a_table_has_its_command_and_names_its_commit_only_if_that_differs(tmp_path):
+    top = checkout(tmp_path, "machine", "nfs", "postmark")
+    (kept := top / "docs/figures").mkdir()
+    calls = [{"operation": name, "latency_us": {"mean": 3 * us}} for name, us in NFS_US.items()]
+    for part, commit in {"work": "aaaa", "nfs": "aaaa", "postmark": "bbbb"}.items():
+        made = document(part, [record(part, 1, 2 * POSTMARK_PER_S[1], parts=calls, files=1, transactions=10)])
+        save(
+            made | {"command": f"run-{part}", "versions": made["versions"] | {"commit": commit}}, kept / f"{part}.json"
+        )
+    assert script("build-figures", "--root", top).returncode == 0
+    page = (top / "README.md").read_text()
+    assert re.findall(r"aaaa|bbbb|run-\w+|cores", page) == ["cores", "aaaa", "run-nfs", "run-postmark", "bbbb"]
+    assert re.findall(r"(\S+) times (\w+)", page) == [("3.0", "slower")] * len(NFS_US) + [("2.0", "faster")]
+
+
+@pytest.mark.long
+def test_the_comparison_with_pbft_states_losses_and_wins_and_has_its_plots(tmp_path):
+    runs = [record("counter", 1, 400), record("pbft", 1, 800), record("counter", 5, 300), record("pbft", 5, 100)]
+    save(document("counter", runs), tmp_path / "counter.json")
+    top = checkout(tmp_path / "top", "pbft_answers", "counter")
+    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    page = (top / "README.md").read_text()
+    assert re.findall(r"(\S+) times (\w+)", page) == [("4.1", "faster"), *[("2.0", "slower"), ("3.0", "faster")] * 2]
+    assert re.findall(r"(\d+)%", page) == ["64", "17", *["75", "12"] * 2]
+    assert [(top / path).exists() for path in re.findall(r"\((\S+\.svg)\)", page)] == [True, True]
+
+
 def test_attacks_are_marked_when_the_run_without_attackers_was_disturbed(tmp_path):
     runs = [
         record("attack", variant=variant, work=work, attackers=count, goodput_share=1, disturbed=not count)
@@ -150,7 +179,7 @@ def test_attacks_are_marked_when_the_run_without_attackers_was_disturbed(tmp_pat
     save(document("attack", runs), tmp_path / "attack.json")
     top = checkout(tmp_path / "top", "attack")
     assert script("build-figures", tmp_path, "--root", top).returncode == 0
-    assert "| 1 client, `b=1` \\* |" in (top / "README.md").read_text()
+    assert "| beside 1 attacking client, `b=1` \\* |" in (top / "README.md").read_text()
 
 
 @pytest.mark.parametrize("disturbed", [True, False])
@@ -195,10 +224,12 @@ def test_reading_is_shown_beside_both_peers_with_the_stale_opens_that_were_count
     ]
     for part in ("reading", "far"):
         save(document("work", made), tmp_path / f"{part}.json")
-    top = checkout(tmp_path / "top", "far", "opens")
+    save(document("work", [record("work", entries=10)]), tmp_path / "work.json")
+    top = checkout(tmp_path / "top", "far", "opens", "summary")
     assert script("build-figures", tmp_path, "--root", top).returncode == 0
     page = (top / "README.md").read_text()
     assert re.findall(r"\| (\d+) of 60 \|", page) == ["5", "57", "52", "0"]
+    assert re.findall(r"(\w+) in (\d+) of 120", page) == [("qunfs", "10"), ("GlusterFS", "104"), ("MooseFS", "0")]
     assert "copies | 3.00 | 1.00 | 4.00 |\n| MooseFS, three copies | 3.00 | 0.60 | 4.00 |\n" in page
     assert "| GlusterFS, three copies | 1.0 | 5.0 | 52 of 60 |\n" in page
 

@@ -158,7 +158,7 @@ def _take_turns(measures: dict[str, list[_Series]], seconds: float, step: Tell) 
             # A cluster's servers do background cleanup after being measured, which slows the next cluster.  Shuffle, or
             # the same cluster would always pay for it.
             for series in (one for _ in range(_PASSES[name]) for one in rng.sample(same, len(same))):
-                with blamed_on(f"short turns, {name}, b={series.level['b']}"):
+                with blamed_on(f"time slices, {name}, b={series.level['b']}"):
                     value = series.take_turn()
                 if rounds >= 0:
                     series.values.append(significant(value))

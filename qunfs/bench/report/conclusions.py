@@ -125,7 +125,7 @@ def _step(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> str:
     ratios = {}
     if low != levels[0]:  # If ``low`` is the first level, _tolerance() has already reported this ratio.
         ratios[""] = table.ratio(measure, (high, HEALTHY), (low, HEALTHY))
-    # If only the healthy clusters took short turns, a run with liars is compared only with its own level.
+    # If only the healthy clusters took time slices, a run with liars is compared only with its own level.
     if table.fault_turns or not table.turns:
         ratios[f" with liars ({high.b} lying against {low.b})"] = table.ratio(measure, (high, LYING), (low, LYING))
     changes = [_change(ratio) + when for when, ratio in ratios.items() if ratio and ratio.is_conclusive]

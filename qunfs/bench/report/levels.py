@@ -15,7 +15,7 @@ from typing import Any, ClassVar, Final, NamedTuple
 
 from qunfs.base.formatting import plain
 from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, fault_of
-from qunfs.bench.harness.rounds import PARTS, ROUNDS_MIN, SPREAD_MAX, Ratio, ratio_of
+from qunfs.bench.harness.rounds import ROUNDS_MIN, SPREAD_MAX, Ratio, ratio_of
 
 Figures = Mapping[str, Any]
 
@@ -129,7 +129,7 @@ class FaultLevelTable:
     projected: dict[Level, Sequence[float]] = field(default_factory=dict)
     """Projected throughput with one machine per server, by level, with one value per round."""
     fault_turns: dict[tuple[Level, str, str], Sequence[float]] = field(default_factory=dict)
-    """Each round's share in the short turns with faults, by level, fault and metric name.  Empty for older results."""
+    """Each round's share in the time slices with faults, by level, fault and metric name.  Empty for older results."""
     disturbed_faults: set[str] = field(default_factory=set)
 
     @property
@@ -174,7 +174,7 @@ class FaultLevelTable:
         return [value for run in self.records[level, fault, measure]["runs"] if (value := measure.value(run))]
 
     def _shares(self, level: Level, fault: str, measure: Metric) -> Sequence[float]:
-        """Return a cell's share in each round of short turns, or nothing if it was not measured in them."""
+        """Return a cell's share in each round of time slices, or nothing if it was not measured in them."""
         if fault != HEALTHY or (level, measure.name) not in self.turns:
             return self.fault_turns.get((level, fault, measure.name), ())
         return list(map(truediv, self.turns[level, measure.name], self.turns[self.levels[0], measure.name]))
@@ -182,7 +182,7 @@ class FaultLevelTable:
     def ratio(self, measure: Metric, ours: RowKey, theirs: RowKey) -> Ratio | None:
         """Return the ratio of two cells in a column, or None if either is missing.
 
-        Use the short turns if both cells have them.
+        Use the time slices if both cells have them.
         """
         shares, their_shares = self._shares(*ours, measure), self._shares(*theirs, measure)
         if shares and their_shares:  # Each fault has its own number of rounds.
@@ -202,7 +202,7 @@ class FaultLevelTable:
     def estimate(self, level: Level, fault: str, measure: Metric) -> Ratio | None:
         """Return the ratio of a cell to the lowest fault level's healthy result, or None if data is missing.
 
-        In older results only the healthy clusters took short turns.  A longer run with a fault is then compared with a
+        In older results only the healthy clusters took time slices.  A longer run with a fault is then compared with a
         healthy run of its own level, and scaled by that level's ratio.
         """
         first = self.levels[0], HEALTHY
@@ -269,7 +269,7 @@ class FaultLevelTable:
     def legend(self) -> list[str]:
         """Return the lines that explain the columns and how reliable their values are."""
         first = self.levels[0]
-        baseline = f"Shares are of {first.name}, healthy. " if HEALTHY in self.faults(first) else ""
+        baseline = f"Shares are relative to {first.name}, healthy. " if HEALTHY in self.faults(first) else ""
         return [f"{baseline}{self.conditions}.", *self._meanings(), *self._reliability()]
 
     def _meanings(self) -> list[str]:
@@ -297,7 +297,7 @@ class FaultLevelTable:
     def _reliability(self) -> list[str]:
         lines = self._spread()
         if any(self._is_uncertain(share) for key in self.records if (share := self.estimate(*key))):
-            lines.append(f"? Uncertain: its runs are too few, or stray more than {SPREAD_MAX:.0%} from this share.")
+            lines.append(f"? Uncertain: there were too few runs, or this share varied by over {SPREAD_MAX:.0%}.")
         if any(self.is_disturbed(*key) for key in self.records):
             lines.append(DISTURBED)
         if gaps := self._gaps():
@@ -332,11 +332,9 @@ class FaultLevelTable:
         shares = [ratio_of(values, self.turns[self.levels[0], name]) for (_, name), values in self.turns.items()]
         shares += [ratio_of(values, [1] * len(values)) for values in self.fault_turns.values()]
         what = "Shares are medians over at least" if self.fault_turns else "Healthy figures are medians over"
-        lines = [f"{what} {min(one.rounds for one in shares)} rounds of short turns."]
+        lines = [f"{what} {min(one.rounds for one in shares)} rounds of time slices."]
         if len(self.levels) > 1 or self.fault_turns:
-            lines[0] += (
-                f" In {PARTS} parts of the run, shares strayed by up to {max(one.strays for one in shares):.0%}."
-            )
+            lines[0] += f" They varied by up to {max(one.strays for one in shares):.0%} during the run."
         runs = [len(one["runs"]) for (_, fault, _), one in self.records.items() if fault != HEALTHY]
         if runs and not self.fault_turns:
             lines.append(

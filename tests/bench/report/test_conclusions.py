@@ -1,4 +1,4 @@
-"""Shares from short turns, the projection, and what the report concludes from them."""
+"""Shares from time slices, the projection, and what the report concludes from them."""
 
 import itertools
 from functools import partial
@@ -25,7 +25,7 @@ DRIFT = [1, 1, 3, 3, 2, 2, 1, 1, 4, 4]
 
 
 def turns(highest=(0.25,) * 10):
-    """Return short turns in which b=1 has half of b=0's speed, and b=2 these shares of it."""
+    """Return time slices in which b=1 has half of b=0's speed, and b=2 these shares of it."""
 
     def series(measure, b, values):
         return {"measure": measure, "b": b, "t": b, "n": 5 * b + 1, "cluster": None, "values": values}
