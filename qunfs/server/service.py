@@ -583,7 +583,6 @@ class Service:
         return sorted({one.peer.index for one in clients if (one.file_version or 0) < self._cluster.version})
 
     def _describe(self) -> dict[str, Any]:
-        times = os.times()
         return {
             "server": self._server,
             "pid": os.getpid(),
@@ -599,7 +598,7 @@ class Service:
             "uptime_s": time.monotonic() - self._started,
             "durability": self._durability,
             "compiled": native.active(),
-            "cpu_s": times.user + times.system,
+            "cpu_s": time.process_time(),
             "connections": len(self._links),
             "clients": sorted({c.peer.index for c in self._origins if c.peer.kind == "client"}),
             "local_connections": sum(c.local for c in self._origins),

@@ -50,6 +50,9 @@ class ServerUsage:
         The kernel no longer reports this time, so the second sample lacks it.
         """
         self.requests = [max(0.0, grown(early, late, "frames") - 1) for early, late in pairs]
+        # Under load, the kernel's figure is read well after the counters, and misses some of the counted requests.  A
+        # server's own figure covers exactly those, but omits its block server.  So use the larger.
+        self._requests_cpu_s = [max(cpu, grown(*pair, "cpu_s")) for cpu, pair in zip(self.cpu_s, pairs, strict=True)]
         self.wire_bytes = sum(grown(early, late, "wire_bytes") for early, late in pairs)
         self.fsyncs = sum(grown(early, late, "fsyncs") for early, late in pairs)
         self.connections = sum(_figure(late.counters, "connections") for late in after)
@@ -60,7 +63,7 @@ class ServerUsage:
     def cpu_us_per_request(self) -> dict[str, float]:
         """Return the median and maximum CPU microseconds per request among the servers that were not idle."""
         busy = FEW * max(self.requests, default=0.0)
-        each = [cpu * 1e6 / n for cpu, n in zip(self.cpu_s, self.requests, strict=True) if n > busy]
+        each = [cpu * 1e6 / n for cpu, n in zip(self._requests_cpu_s, self.requests, strict=True) if n > busy]
         if not each:
             return {"median": 0.0, "max": 0.0}
         return {"median": significant(median(each)), "max": significant(max(each))}

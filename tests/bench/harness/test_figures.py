@@ -66,6 +66,12 @@ def test_counters_of_a_longer_window_are_scaled_to_the_time_that_was_measured() 
     assert made["server_cpu_us_per_op"] == 1000
 
 
+def test_processor_time_that_is_read_late_does_not_make_requests_look_cheaper() -> None:
+    before = ServerSample(1.25, 1, {"frames": 0, "cpu_s": 1.0})
+    after = ServerSample(2.0, 1, {"frames": 1001, "cpu_s": 2.0})
+    assert servers.ServerUsage([before], [after]).cpu_us_per_request()["max"] == 1000
+
+
 def test_a_run_in_parts_is_weighted_by_operations() -> None:
     window = MeasurementInterval(1, 1, look(0, (0, 0, 0)))
     small = window.figures(look(1, (1, 101, 0)), [1] * 100, None, 1, 1, {"round_trips": 100})
