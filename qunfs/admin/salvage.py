@@ -55,6 +55,7 @@ class Origin:
     is_whole: bool
     start: tuple[int, int]
     known: list[tuple[int, int]]
+    is_repairing: bool = False
 
 
 def origin_of(store: StoreView, n: int) -> Origin:
@@ -65,8 +66,10 @@ def origin_of(store: StoreView, n: int) -> Origin:
         raise DataLost("it names no server of this cluster as its owner")
     number, start, learnt_to = msgpack.unpackb(own)[:3] if own else (*UNKNOWN, WHOLE)
     lives = [incarnation_tracking._read(store, incarnation_tracking._name(server)) for server in range(n)]
-    is_whole = learnt_to == WHOLE and (bool(own) or startup.has_objects(store))
-    return Origin(owner, is_whole, (int(number), count_of(start)), [(one.number, count_of(one.start)) for one in lives])
+    is_repairing = learnt_to != WHOLE and startup.was_whole(store)
+    is_whole = is_repairing or (learnt_to == WHOLE and (bool(own) or startup.has_objects(store)))
+    known = [(one.number, count_of(one.start)) for one in lives]
+    return Origin(owner, is_whole, (int(number), count_of(start)), known, is_repairing)
 
 
 def dated(quorums: QuorumSystem, origins: Sequence[tuple[Disk, Origin]]) -> list[Disk]:
@@ -76,7 +79,13 @@ def dated(quorums: QuorumSystem, origins: Sequence[tuple[Disk, Origin]]) -> list
         latest = max(origin.start for disk, origin in origins if disk.owner == owner)
         return quorums.exceeds_malevolent(mask_of([disk.place for disk, one in origins if one.known[owner] > latest]))
 
-    return [disk._replace(is_current=origin.is_whole and not is_outdated(disk.owner)) for disk, origin in origins]
+    return [
+        disk._replace(
+            is_current=origin.is_whole and not is_outdated(disk.owner),
+            is_damaged=disk.is_damaged or origin.is_repairing,
+        )
+        for disk, origin in origins
+    ]
 
 
 def salvage(

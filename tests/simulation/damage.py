@@ -46,8 +46,9 @@ class Damageable(Forgetful):
     def mark_time(self) -> None:
         super().mark_time()
         if self.up and (damaged := set(self.store.damaged)):
+            repairs = self.replica.counters["damage_repairs"]
             sends = self.replica._repair_damage(self.world.clock.now, self.world.clock.wall_ns(self.skew_s))
-            if not self.store.damaged:
+            if self.replica.counters["damage_repairs"] > repairs:
                 self._unsaid |= self.world.oracles.forgotten_with(self.index, damaged)
             self._conclude(sends)
 

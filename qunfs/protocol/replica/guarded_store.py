@@ -102,8 +102,8 @@ class GuardedStore:
     def damaged_objects(self) -> list[int]:
         return self._store.damaged_objects()
 
-    def erase_damaged(self) -> None:
-        self._store.erase_damaged()
+    def erase_damaged(self, objects: Iterable[int]) -> None:
+        self._store.erase_damaged(objects)
 
     def rest(self, objects: Iterable[int]) -> None:
         self._store.rest(objects)

@@ -144,6 +144,8 @@ class Learning:
         """Last object id of the page being processed, or 0 if there is none."""
         self._retry_at = 0.0
         self._siblings = SiblingRecords(store, is_needed=learnt_to >= _END)
+        self.given_up: set[int] = set()
+        """The objects that have been damaged since before this incarnation, and are not erased yet."""
         self.recall_leases: Callable[[list[int], float], bool] | None = None
         """Callback that recalls the read leases on objects, and returns whether any are left."""
         self._now = 0.0
@@ -151,31 +153,31 @@ class Learning:
 
     def has_scanned(self) -> bool:
         """Return whether every object has been examined, so that only the unsettled ones are missing."""
-        return self.learnt_to == WHOLE or self.learnt_to >= _END
+        return self.learnt_to == WHOLE or (self.learnt_to >= _END and self._siblings.is_done)
 
-    def restart_with(self, objects: Iterable[int]) -> None:
+    def restart_with(self, objects: list[int]) -> None:
         """Rebuild these objects too, in a new incarnation.  What the peers have shown so far may be too old for it."""
         self.learnt_to, self.unsettled = _END, dict.fromkeys([*self.unsettled, *objects], ZERO.lt)
-        self._siblings = SiblingRecords(self._store, is_needed=True)
+        self._siblings, self.given_up = SiblingRecords(self._store, is_needed=True), set(objects)
         self._plans.clear()
         self._fetching.clear()
         self._end_request()
 
     def knows(self, obj: int) -> bool:
-        """Return whether an object needs no rebuilding (any more).  A damaged object counts as needing none."""
+        """Return whether an object needs no rebuilding (any more).  A newly damaged one counts as needing none."""
         if self.learnt_to == WHOLE or (obj <= self.learnt_to and obj not in self.unsettled):
             return True
         try:
             return self._store.history(obj).latest != ZERO
         except ObjectDamaged:
-            return True
+            return obj not in self.given_up
 
     def _is_damaged(self, obj: int) -> bool:
         """Return whether the stored object is damaged, so that this server cannot serve it even after a rebuild."""
         try:
             self._store.history(obj)
         except ObjectDamaged:
-            return True
+            return obj not in self.given_up
         return False
 
     def want(self, obj: int) -> None:
@@ -233,7 +235,7 @@ class Learning:
         from then on cannot form a quorum with replies from its previous incarnation.
         """
         self._hosts, self._now = hosts, now
-        if not self._siblings.search(self.unsettled):
+        if not self._siblings.search(self.unsettled, self.given_up):
             return
         while self.learnt_to != WHOLE:
             while self._plans and len(self._fetching) < AT_ONCE:
@@ -365,6 +367,7 @@ class Learning:
         for obj in ids:
             if witnesses.show_burial(obj):
                 self._store.bury(obj)
+                self.given_up.discard(obj)
                 continue
             histories = {s: parsed for s, listed in shown.items() if (parsed := history_in(listed, obj)) is not None}
             closed = found_closed(self._quorums, obj, histories, witnesses.closed(obj))
@@ -384,8 +387,15 @@ class Learning:
                 self.unsettled.pop(obj, None)  # The object is either rebuilt or damaged.
             elif obj in found:
                 self._plan(obj, found)
+        self._erase([obj for group in self._plans for obj in group])
         self._record_established(found)
         self._end_request()
+
+    def _erase(self, objects: list[int]) -> None:
+        """Erase what is left of damaged objects, now that the peers can supply them."""
+        if damaged := self.given_up.intersection(objects):
+            self.given_up -= damaged
+            self._store.erase_damaged(sorted(damaged))
 
     def _end_request(self) -> None:
         self._inquiry.begin_anew()

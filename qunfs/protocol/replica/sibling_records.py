@@ -21,7 +21,8 @@ class SiblingRecords:
     """A search of all local histories, and its result."""
 
     def __init__(self, store: StoreView, is_needed: bool) -> None:
-        self._store, self._is_done = store, not is_needed
+        self._store, self.is_done = store, not is_needed
+        self._met_damage = False
         self.is_needed = is_needed
         """False during the rebuild of a whole disk, which has kept no records."""
         self._after = 0
@@ -30,23 +31,23 @@ class SiblingRecords:
         self.awaited: dict[int, list[int]] = {}
         """Map from lost object to the siblings whose records hold up its rebuild."""
 
-    def search(self, lost: Container[int]) -> bool:
-        """Read one more page of histories, and return whether all have been read."""
-        if self._is_done:
-            return True
+    def search(self, lost: Container[int], given_up: Container[int]) -> bool:
+        """Read one more page of histories, and return whether all are known, except those ``given_up``."""
+        if self.is_done:
+            return not self._met_damage
         listed, more = self._store.histories(self._after, _PAGE)
         wires = dict(listed)
         for sibling, wire in listed:
             history = ZERO_HISTORY if wire == TOMBSTONE else history_in(wires, sibling) or self._history(sibling)
-            if history is None:  # It may hold any record, so wait for the incarnation that gives it up too.
-                return False
-            if record := _unproven(history):
+            if history is None:  # It may have shown any record, so wait for an incarnation that gives it up too.
+                self._met_damage |= sibling not in given_up
+            elif record := _unproven(history):
                 for obj in record.objects:
                     if obj != sibling and obj in lost:
                         self._records.setdefault(obj, {})[sibling] = record
             self._after = sibling
-        self._is_done = not more
-        return self._is_done
+        self.is_done = not more
+        return self.is_done and not self._met_damage
 
     def allow(self, obj: int, found: Found) -> bool:
         """Return whether the history found for a lost object contains, renews or decides all records that name it."""

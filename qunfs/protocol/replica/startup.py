@@ -30,6 +30,7 @@ from qunfs.protocol.replica.incarnation_numbering import (
     UNKNOWN,
     Life,
     count_of,
+    is_of_now,
     is_told_apart,
     life_after,
     start_after,
@@ -61,7 +62,7 @@ _AHEAD_MAX: Final = 1 << 5
 _DAMAGED: Final = "this server's startup state is damaged: rebuild it from the others"
 _OLDER: Final = "the data is an older copy: the other servers know of a later start of this server"
 _WHOLE_FOR_S: Final = 3.0
-"""Time for which a peer's report that it is whole counts."""
+"""Time for which a peer's status counts."""
 _LATE_S: Final = 2.0
 """Interval at which a new incarnation is announced again to the remaining peers once a quorum knows of it."""
 
@@ -133,8 +134,8 @@ class Beginning:
         self.lacks_data = ""
         """While the server waits to be rebuilt, what its disk is: "empty" or "older"."""
         self._status_inquiry = Inquiry()
-        self._whole_until: dict[int, float] = {}
-        """Map from peer to the time until which it counts as whole."""
+        self._statuses: dict[int, tuple[float, StatusReply]] = {}
+        """Map from peer to the time of its latest status, and that status."""
         self.outgoing: list[tuple[int, bytes]] = []
 
     # ---- state queries for the replica
@@ -145,6 +146,8 @@ class Beginning:
 
     def lacking(self, among: tuple[int, ...] = ()) -> Collection[int] | None:
         """Return the objects in ``among`` (default: all) that are not rebuilt yet, or None if that is not known."""
+        if self.lacks_data and among:  # This completes the quorum for the repairs that it waits for.
+            return among
         return self.learning.lacking(among) if self.stage is Stage.LEARNING else None
 
     def is_repairing(self) -> bool:
@@ -200,7 +203,7 @@ class Beginning:
             self.learning.told(server, number, reply, now)
         elif isinstance(reply, StatusReply):
             if self._status_inquiry.expects(server, number):
-                self._whole_until[server] = now + _WHOLE_FOR_S if _is_whole(reply) else 0.0
+                self._statuses[server] = (now, reply)
         elif self._inquiry.expects(server, number):
             self._begins[server] = reply
             self._hear_of_all(server, reply, now, wall_ns)
@@ -290,9 +293,16 @@ class Beginning:
         return self._quorums.contains_quorum(mask_of([self._server, *witnesses]) & ~objectors)
 
     def _can_be_rebuilt(self) -> bool:
-        """Return whether a quorum of peers has replied and is whole."""
-        whole = [server for server in self._begins if self._whole_until.get(server, 0.0) > self._now]
-        return self._quorums.contains_quorum(mask_of(whole))
+        """Return whether a quorum of peers has replied and is whole.  A successor has no disk to wait for."""
+        is_successor = self._is_empty and self._store.note(HAS_PAST) != b""
+        whole = self._reporting(_is_serving if is_successor else _is_whole)
+        return self._quorums.contains_quorum(whole & mask_of(list(self._begins)))
+
+    def _reporting(self, test: Callable[[StatusReply], bool]) -> int:
+        """Return the bit mask of the peers whose status is recent and passes a test."""
+        return mask_of(
+            [s for s, (at, reply) in self._statuses.items() if at + _WHOLE_FOR_S > self._now and test(reply)]
+        )
 
     def _require_latest_start(self) -> None:
         """Ask anew if b+1 peers, perhaps too slow for the first round, know that this server has newer data."""
@@ -428,17 +438,22 @@ class Beginning:
             self._ask(Begin(*self._life, settled=True), self._noted(), now)
 
     def repair(self, now: float, wall_ns: int) -> bool:
-        """Erase the damaged objects, if any, to rebuild them in a new incarnation.  Return whether that has begun."""
+        """Give up newly damaged objects, to rebuild them in a new incarnation.  Return whether that has begun."""
         damaged = self._store.damaged_objects()
-        if not damaged or not self._may_repair(wall_ns):
+        if self.learning.given_up.issuperset(damaged) or not self._may_repair(wall_ns):
             return False
+        self._now, number = now, life_after(self._life.number, wall_ns)
+        self.outgoing += self._status_inquiry.ask(StatusQuery(), self._others, now)
+        willing = self._reporting(lambda reply: _would_confirm(reply, number))
+        if not self._quorums.contains_quorum(willing | 1 << self._server):
+            return False  # It would serve nothing while it announces the incarnation in vain.
         if self.stage is Stage.WHOLE:
             self._was_whole = True
             self._store.set_note(_REPAIRED, b"1")
-        self._now, self._knows_leases = now, True
+        self._knows_leases = True
         self.learning.restart_with(damaged)
-        self._announce(life_after(self._life.number, wall_ns))
-        self._store.erase_damaged()  # This also writes the incarnation and the list of objects, in one transaction.
+        self._announce(number)
+        self._store.rest(())  # Make the incarnation and the list of objects durable, in one transaction.
         return True
 
     def _may_repair(self, wall_ns: int) -> bool:
@@ -496,7 +511,18 @@ def _has_data(server: int, said: BeginReply) -> bool:
     return said.has_objects or _reported_life(server, said).start > 0
 
 
+def _would_confirm(reply: StatusReply, number: int) -> bool:
+    """Return whether an incarnation's number fits the clock in a peer's status."""
+    wall_ns = reply.values.get("wall_ns")
+    return isinstance(wall_ns, int) and is_of_now(number, wall_ns)
+
+
 def _is_whole(reply: StatusReply) -> bool:
+    """Return whether a peer's status shows that it serves all objects."""
+    return _is_serving(reply) and not reply.values.get("damaged_objects")
+
+
+def _is_serving(reply: StatusReply) -> bool:
     """Return whether a peer's status shows that it serves, and is not rebuilding a lost disk."""
     return "stage" not in reply.values
 

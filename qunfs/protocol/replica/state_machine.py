@@ -332,7 +332,7 @@ class Replica:
                     self.patience.try_with(client, USELESS_COST, now)
                 rights = self._rights_of(origin)
                 bytes_max = self.limits.reply_bytes_max
-                parts = self._reader.answer(message.items, rights, bytes_max, client, now)
+                parts = self._reader.answer(message.items, rights, bytes_max, client, now, self.limits.protocol)
                 if parts.leasable:
                     self.leases.grant(origin, number, parts.leasable, now)
                 reply = parts.pack(number)
@@ -504,10 +504,9 @@ class Replica:
         return self._repair_damage(now, wall_ns) + self._lease_output(now, wall_ns) + self._bury(now, wall_ns)
 
     def _repair_damage(self, now: float, wall_ns: int) -> list[Send]:
-        if self._life is None or self.room is Room.NONE or not self._life.repair(now, wall_ns):
-            return []
-        self.counters["damage_repairs"] += 1
-        self._answers = Recent(_ANSWERS_KEPT)  # A repeated answer would claim a record that is forgotten.
+        if self._life is not None and self.room is not Room.NONE and self._life.repair(now, wall_ns):
+            self.counters["damage_repairs"] += 1
+            self._answers = Recent(_ANSWERS_KEPT)  # A repeated answer would claim a record that is forgotten.
         return self._outgoing()
 
     def hurry(self) -> None:

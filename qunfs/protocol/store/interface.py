@@ -411,8 +411,8 @@ class StoreView(Protocol):
     def damaged_objects(self) -> list[int]:
         """Return the objects that are out of service because their stored data is damaged."""
 
-    def erase_damaged(self) -> None:
-        """Return the damaged objects to their initial state, and make all changes durable at once."""
+    def erase_damaged(self, objects: Iterable[int]) -> None:
+        """Return these damaged objects to their initial state, and make all changes durable at once."""
 
     def rest(self, objects: Iterable[int]) -> None:
         """Prune the objects to little more than their histories need, compact them, and make all changes durable."""

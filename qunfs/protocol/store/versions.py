@@ -477,8 +477,8 @@ class VersionStore(PruningObjectCache):
     def damaged_objects(self) -> list[int]:
         return sorted(self.damaged)
 
-    def erase_damaged(self) -> None:
-        rows = [row for obj in self.damaged_objects() for row in self._erase(obj)]
+    def erase_damaged(self, objects: Iterable[int]) -> None:
+        rows = [row for obj in objects for row in self._erase(obj)]
         self._checkpoint(rows, True)  # The log must end here, since its calls build on the erased rows.
 
     def _is_buried(self, obj: int) -> bool:

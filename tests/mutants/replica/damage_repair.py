@@ -2,7 +2,7 @@
 
 from qunfs.protocol.client.query_round import QueryRound
 from qunfs.protocol.model.operation import Code
-from qunfs.protocol.replica import rebuild_rule
+from qunfs.protocol.replica import rebuild_rule, startup
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.replica_rebuild import Learning
 from qunfs.protocol.replica.sibling_records import SiblingRecords
@@ -39,8 +39,46 @@ def repair_keeps_answers() -> None:
 
 @mutant("a repair needs a quorum of others", RULE, f"{TESTS}::test_a_lone_server_erases_nothing")
 def repair_without_peers() -> None:
-    """The only copy is erased."""
+    """The only server begins a repair that can never end."""
     returns(Beginning._may_repair, True)
+
+
+@mutant(
+    "rows stay until peers can supply them",
+    RULE,
+    f"{TESTS}::test_rows_that_no_peer_can_supply_stay_and_hold_up_no_other_repair",
+)
+def repair_erases_at_once() -> None:
+    """The last intact rows are erased."""
+    wrap(Learning._erase, lambda real, self, objects: real(self, list(self.given_up)))
+
+
+@mutant("a repair checks the clock", RULE, f"{TESTS}::test_a_repair_waits_for_a_wrong_clock_to_be_corrected")
+def repair_trusts_the_clock() -> None:
+    """One bad row takes a server with a wrong clock out of service."""
+    returns(startup._would_confirm, True)
+
+
+@mutant("a waiting server reports what it lacks", RULE, f"{TESTS}::test_an_object_that_two_servers_lack_is_repaired")
+def repair_waits_for_the_empty() -> None:
+    """An empty server and a damaged one wait for each other."""
+    wrap(Beginning.lacking, lambda real, self, among=(): None if self.lacks_data else real(self, among))
+
+
+@mutant(
+    "a successor does not wait for repairs",
+    RULE,
+    f"{TESTS}::test_a_successor_rebuilds_the_rest_beside_an_object_that_is_beyond_repair",
+)
+def repair_holds_up_successors() -> None:
+    """One lost object keeps a server empty for good."""
+    wrap(Beginning._reporting, lambda real, self, test: real(self, startup._is_whole), inside=Beginning._can_be_rebuilt)
+
+
+@mutant("older clients get whole batches", DAMAGE, f"{TESTS}::test_older_clients_get_no_batch_with_gaps")
+def damage_is_skipped_in_any_protocol() -> None:
+    """A client of protocol 15 repeats a query for ever."""
+    wrap(Reader.answer, lambda real, self, *args: real(self, *args[:5], 16))
 
 
 @mutant("repairs begin few incarnations", RULE, f"{TESTS}::test_a_failing_disk_begins_few_incarnations")

@@ -65,10 +65,10 @@ def once_whole_always_whole() -> None:
     wrap(Beginning._can_be_rebuilt, lambda real, self: real(Altered(self, _now=0.0)))
 
 
-@mutant("a damaged server counts as whole", RULE, f"{TESTS}::test_a_server_with_damaged_objects_holds_up_no_rebuild")
-def damage_holds_up_rebuilds() -> None:
-    """An empty server and a damaged one wait for each other."""
-    replace(startup._is_whole, lambda reply: "stage" not in reply.values and not reply.values.get("damaged_objects"))
+@mutant("a damaged server is not whole", RULE, f"{TESTS}::test_a_server_with_damaged_objects_is_not_whole")
+def damage_is_ignored() -> None:
+    """A server gives up the disk that a damaged object still needs."""
+    replace(startup._is_whole, lambda reply: "stage" not in reply.values)
 
 
 @mutant(

@@ -4,11 +4,18 @@ from dataclasses import replace
 
 import pytest
 
+from qunfs.admin.salvage import dated, origin_of
+from qunfs.dump.version_choice import Disk
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind
-from qunfs.protocol.model.messages import Status
+from qunfs.protocol.model.messages import Status, Type
+from qunfs.protocol.replica import sibling_records
+from qunfs.protocol.replica.startup import HAS_PAST
+from qunfs.protocol.replica.state_machine import Origin
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.layout import HEADER, STATE, key_of
 from tests.protocol.adversaries.forgetting import Forgetting, without
 from tests.simulation.scripted import ISOLATED, A, B
-from tests.support.harness import fetching
+from tests.support.harness import fetching, peer_of
 
 METHOD, BARRIER, COPY = Kind.METHOD, Kind.BARRIER, Kind.COPY
 ALL, FIVE = range(6), range(5)
@@ -30,8 +37,25 @@ class Damage(Forgetting):
         self.stores[server]._damage(obj)
         self.oracles.damaged(server, obj)
         if repair:
-            self._post(server, self.replicas[server].sweep(self.now, self.wall_ns))
+            self.sweep(server)
         self.commit(server)
+
+    def sweep(self, server: int) -> None:
+        """Let a server ask for its peers' clocks and begin a repair, while no time passes."""
+        for _ in range(2):
+            for send in self.replicas[server].sweep(self.now, self.wall_ns_of(server)):
+                if send.payload[0] == Type.STATUS:
+                    reply, *others = self.step(peer := peer_of(send), Origin(True, server, 0), send.payload)
+                    self._post(peer, others)
+                    self._post(server, self.step(server, Origin(True, peer, 0), reply.payload))
+                else:
+                    self._post(server, [send])
+        self.commit(server)
+
+    def restart(self, server: int) -> None:
+        self.start(server)
+        self.go(6.0)
+        self.sweep(server)
 
     def batch(self) -> int:
         """Query two objects in one message, and return the number of answers."""
@@ -70,7 +94,7 @@ def test_a_forgotten_acceptance_counts_no_longer(stage) -> None:
 
 def test_other_objects_are_served_while_a_repair_waits_across_a_crash(stage) -> None:
     stage.damage(0, A)
-    stage.start(0)
+    stage.restart(0)
     stage.go(3.0, without(5))
     status = stage.replicas[0].status()
     assert (stage.knows(0, A), stage.knows(0, B), status["damaged_objects"], "stage" in status) == (0, 1, 1, 0)
@@ -81,7 +105,91 @@ def test_other_objects_are_served_while_a_repair_waits_across_a_crash(stage) -> 
 def test_a_lone_server_erases_nothing() -> None:
     stage = Damage(b=0, t=0)
     stage.damage(0, A)
-    assert (stage.stores[0].damaged, stage.knows(0, B)) == ({A}, True)
+    assert (stage.stores[0].damaged, stage.is_whole(0)) == ({A}, True)
+
+
+def test_rows_that_no_peer_can_supply_stay_and_hold_up_no_other_repair(stage) -> None:
+    stage.stores[0].checkpoint()
+    rows = dict(stage.rows[0].scan(key_of(STATE, A), key_of(STATE, A + 1)))
+    for server in FIVE:
+        stage.damage(server, A)
+    stage.go(1.0)
+    stage.damage(0, B)
+    stage.go(3.0)
+    stage.sweep(0)
+    assert {stage.rows[0].get(key) == value for key, value in rows.items()} == {True}
+    assert (stage.knows(0, B), stage.replicas[0].counters["damage_repairs"]) == (True, 2)
+
+
+@pytest.mark.parametrize("skew_s", [-86400.0, 86400.0])
+def test_a_repair_waits_for_a_wrong_clock_to_be_corrected(stage, skew_s) -> None:
+    stage.skews[0] = skew_s
+    stage.damage(0, A)
+    stage.go(1.0)
+    assert stage.knows(0, B)
+    stage.skews[0] = 0.0
+    stage.sweep(0)
+    stage.go(1.0)
+    assert stage.knows(0, A)
+
+
+def test_one_search_finds_all_bad_headers(stage, monkeypatch) -> None:
+    monkeypatch.setattr(sibling_records, "_PAGE", 1)
+    stage.stores[0].checkpoint()
+    for obj in (B, BESIDE_A):
+        stage.stores[0]._forget_object(obj)
+        stage.rows[0].put(key_of(HEADER, obj), b"short")
+        stage.oracles.damaged(0, obj)
+    stage.commit = lambda server: stage.stores[server].commit()
+    stage.damage(0, A)
+    for _ in range(20):
+        stage.go(0.1)
+        stage.sweep(0)
+    assert (stage.is_whole(0), stage.replicas[0].counters["damage_repairs"]) == (True, 2)
+
+
+def test_a_disk_that_a_repair_needs_is_not_given_up() -> None:
+    stage = Damage(b=0)
+    newest, disk = stage.do(METHOD, [A], range(3), range(3)), stage.rows[1]
+    stage.damage(0, A)
+    stage.put_back(1, MemoryRows())
+    stage.go(3.0)
+    assert stage.replicas[1].lacks_data
+    stage.put_back(1, disk)
+    stage.go(3.0)
+    assert stage.held(A)[0].head == newest
+
+
+def test_a_successor_rebuilds_the_rest_beside_an_object_that_is_beyond_repair() -> None:
+    stage = Damage(b=0)
+    stage.do(METHOD, [A], range(3), range(3))
+    stage.damage(0, A)
+    stage.lose(1)
+    stage.stores[1].set_note(HAS_PAST, b"1")
+    stage.go(3.0)
+    assert (stage.knows(1, A), stage.knows(1, B)) == (False, True)
+
+
+def test_salvage_takes_a_disk_under_repair_for_current_and_damaged(stage) -> None:
+    def judged() -> Disk:
+        return dated(stage.quorums, [(Disk(s, s), origin_of(stage.stores[s], 6)) for s in ALL])[0]
+
+    stage.damage(0, A)
+    assert judged() == Disk(0, 0, is_current=True, is_damaged=True)
+    stage.go(1.0)
+    assert judged() == Disk(0, 0, is_current=True, is_damaged=False)
+
+
+def test_the_note_of_a_repair_keeps_its_bytes(stage) -> None:
+    stage.damage(0, A)
+    assert [stage.stores[server].note(b"repaired") for server in (0, 1)] == [b"1", b""]
+
+
+@pytest.mark.parametrize("protocol", [15, 16])
+def test_older_clients_get_no_batch_with_gaps(stage, protocol) -> None:
+    stage.replicas[0].limits = replace(stage.replicas[0].limits, protocol=protocol)
+    stage.damage(0, A, repair=False)
+    assert (stage.batch(), stage.replicas[0].counters["damaged_refused"] > 0) == (2, protocol == 15)
 
 
 def test_a_failing_disk_begins_few_incarnations(stage) -> None:
@@ -115,7 +223,7 @@ def test_a_record_on_a_kept_sibling_is_not_forgotten(stage, restarts) -> None:
     stage.do(METHOD, [A, B], FIVE, [0])
     stage.damage(0, A)
     if restarts:
-        stage.start(0)
+        stage.restart(0)
     stage.go(3.0)
     assert stage.replicas[0]._life.learning.some_unsettled() == (A, B)
     stage.do(METHOD, [A], range(1, 6), range(1, 6), client=2)

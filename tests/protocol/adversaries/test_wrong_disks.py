@@ -87,15 +87,15 @@ def test_a_server_that_was_whole_a_while_ago_does_not_count() -> None:
     stage.assert_recovers()
 
 
-def test_a_server_with_damaged_objects_holds_up_no_rebuild() -> None:
+def test_a_server_with_damaged_objects_is_not_whole() -> None:
     def damaged(sender: int, _receiver: int, payload: bytes) -> bytes:
         is_its_status = (sender, payload[0]) == (3, Type.STATUS_REPLY)
         return StatusReply({"damaged_objects": 1}).pack(number_untrusted(payload)) if is_its_status else payload
 
     stage = Disks()
-    stage.lose(2)
+    stage.put_back(2, MemoryRows())
     stage.go(2.0, damaged)
-    assert stage.is_whole(2)
+    assert stage.waiting() == {2: "empty"}
 
 
 @pytest.mark.parametrize("kind", ["empty", "old"])

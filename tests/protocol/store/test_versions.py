@@ -329,7 +329,7 @@ def test_an_erased_object_starts_over_and_keeps_its_new_rows(rows, obj):
     store.checkpoint()
     store._damage(obj)
     store.commit()
-    store.erase_damaged()
+    store.erase_damaged([obj])
     store = VersionStore(rows, GENESIS)
     assert (store.history(obj), store.census()["live_objects"], store.has_leftovers()) == (history_of(ZERO), 0, False)
     store.add_version(obj, timestamp(2), ZERO_TIMESTAMP, {b"new": b"y"}, b"")
