@@ -73,8 +73,16 @@ def least_time_without(
     return None if server is None or server in lacking else histories[server].latest.lt
 
 
-def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], least: LogicalTimestamp) -> Found | None:
-    """Return a trustworthy history whose latest record is no earlier than ``least``, or None if there is none."""
+def found_in(
+    quorums: QuorumSystem,
+    histories: Mapping[int, ReplicaHistory],
+    least: LogicalTimestamp,
+    also_holding: Callable[[Candidate], int] | None = None,
+) -> Found | None:
+    """Return a trustworthy history whose latest record is no earlier than ``least``, or None if there is none.
+
+    ``also_holding`` returns the bit mask of further servers that hold a record, but cannot supply it.
+    """
     shown_by: dict[ReplicaHistory, int] = {}
     for server, history in histories.items():
         shown_by[history] = shown_by.get(history, 0) | 1 << server
@@ -82,7 +90,7 @@ def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], lea
         head, latest = history.head, history.latest
         if latest.lt < least:
             break
-        if not quorums.contains_repairable(_holders(histories, latest)):
+        if not quorums.contains_repairable(_holders(histories, latest) | (also_holding(latest) if also_holding else 0)):
             continue
         if latest is not head:
             holders = _holders_as_head(histories, head)

@@ -144,6 +144,8 @@ class Learning:
         """Last object id of the page being processed, or 0 if there is none."""
         self._retry_at = 0.0
         self._siblings = SiblingRecords(store, is_needed=learnt_to >= _END)
+        self.own_bit = 0
+        """This server's bit in a mask of servers."""
         self.given_up: set[int] = set()
         """The objects that have been damaged since before this incarnation, and are not erased yet."""
         self.recall_leases: Callable[[list[int], float], bool] | None = None
@@ -413,7 +415,7 @@ class Learning:
             # Keep the earliest lower bound on the timestamp.  A later bound may come from an update that has since been
             # discarded, and then no history might ever reach that time again.
             least = now_least if least == ZERO.lt else min(least, now_least)
-            found = found_in(self._quorums, histories, least)
+            found = found_in(self._quorums, histories, least, self._own_vote)
             if found is None and self._siblings.is_needed:
                 found = found_under_barrier(self._quorums, histories, least, self._own_record)
         if found is None and not self.knows(obj):
@@ -432,6 +434,10 @@ class Learning:
             if history.head.src == record.src and history.head.objects == record.objects:
                 return history.head
         return None
+
+    def _own_vote(self, record: Candidate) -> int:
+        """Return this server's bit if it still holds the record on a kept sibling, or else 0."""
+        return self.own_bit if self._siblings.is_needed and self._own_record(record) == record else 0
 
     def _without_unaccepted(self, obj: int, history: ReplicaHistory) -> ReplicaHistory:
         """Return a peer's history without its head, if a sibling shows that this server did not help establish it."""

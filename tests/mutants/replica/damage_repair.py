@@ -121,6 +121,16 @@ def repair_needs_every_head() -> None:
     replace(Learning._without_unaccepted, lambda self, obj, history: history)
 
 
+@mutant(
+    "a repair counts its own record",
+    RULE,
+    f"{TESTS}::test_a_server_counts_itself_among_the_holders_of_a_siblings_record",
+)
+def repair_counts_only_peers() -> None:
+    """Clients must finish a record that its own holders cannot get back."""
+    returns(Learning._own_vote, 0)
+
+
 @mutant("a repair takes its own record under a barrier", RULE, UNFINISHED)
 def repair_needs_a_proven_head() -> None:
     """Two servers and a client wait for each other."""

@@ -242,6 +242,14 @@ def test_an_update_that_no_quorum_can_finish_holds_up_no_repair(stage, acceptors
         assert (history.latest, record in history) == (barrier, 0 in acceptors)
 
 
+def test_a_server_counts_itself_among_the_holders_of_a_siblings_record(stage) -> None:
+    record = stage.do(METHOD, [A, B], FIVE, range(3))
+    stage.damage(0, A)
+    stage.damage(1, B)
+    stage.go(3.0)
+    assert (stage.held(A)[0].head, stage.held(B)[1].head) == (record, record)
+
+
 def test_a_repair_waits_for_read_leases(stage) -> None:
     leases = stage.replicas[0].leases
     stage.damage(0, A)
