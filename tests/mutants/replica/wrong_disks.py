@@ -62,7 +62,7 @@ def any_replies_suffice() -> None:
 @mutant("a report of wholeness expires", RULE, f"{TESTS}::test_a_server_that_was_whole_a_while_ago_does_not_count")
 def once_whole_always_whole() -> None:
     """A server gives up its disk although another has died meanwhile."""
-    wrap(Beginning._can_be_rebuilt, lambda real, self: real(Altered(self, _now=0.0)))
+    wrap(Beginning._reporting, lambda real, self, test: real(Altered(self, _now=0.0), test))
 
 
 @mutant("a damaged server is not whole", RULE, f"{TESTS}::test_a_server_with_damaged_objects_is_not_whole")
