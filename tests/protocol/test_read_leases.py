@@ -319,7 +319,10 @@ def test_a_replica_recalls_old_leases_to_stay_within_its_limits(cluster, reader,
     for obj in range(60, 600, 6):
         reader.ask(obj)
         assert cluster.replicas[0].leases.count <= 16 + 3
-    reader.ask(594)
+    assert cluster.replicas[0].counters["lease_recalls"] == 3, "a scan makes room only once"
+    cluster.wait(granted._ROOM_EVERY_S)
+    for _ in range(2):
+        reader.ask(594)
     assert (reader.cached(A), reader.cached(594)) == (None, 0)
     cluster.writer.lease(A)
 

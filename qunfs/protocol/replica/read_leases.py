@@ -22,6 +22,8 @@ _TOTAL_MAX: Final = 1 << 19
 """Maximum number of leases at a replica.  A client may hold no more than remain free."""
 _BATCH: Final = 1024
 """Number of leases that are recalled together to make room, and of recalls that may stay unsent."""
+_ROOM_EVERY_S: Final = 10.0
+"""Minimum time between such recalls for one connection.  A scan of a large tree would otherwise only churn leases."""
 _IDLE_S: Final = 600.0
 """Time without a term after which a connection's leases are recalled, to make room for others."""
 _SHARE: Final = 0.15
@@ -55,7 +57,7 @@ class _Reader(Generic[_Origin]):
 
     def __init__(self, origin: _Origin, client: int, rights: Rights, own: _Budget, shared: _Budget) -> None:
         self.origin, self.client, self.rights, self.own, self.shared = origin, client, rights, own, shared
-        self.until = -math.inf
+        self.until = self.made_room_at = -math.inf
         self.is_closed = False
         self.serial = self.last_query = 0
         self.ended_by = 0
@@ -127,7 +129,8 @@ class GrantedLeases(Generic[_Origin]):
         reader = self._readers.get(origin)
         if reader is None or reader.is_closed:
             return
-        if not self._has_room(reader):
+        if not self._has_room(reader) and now >= reader.made_room_at + _ROOM_EVERY_S:
+            reader.made_room_at = now
             self._make_room(reader, now)
         granted = [GRANT.pack(obj, version) for obj, version in versions if self._add(reader, obj, now)]
         if granted:
