@@ -55,7 +55,7 @@ def require_may_discard(cluster: Cluster, server: int, force: bool, keeps_disks:
     """
     require_redundancy(cluster, server)
     if keeps_disks:
-        disks.require_present(cluster, *disks.directories_of(cluster, server))
+        disks.require_present(cluster, *disks.directories_of(cluster, server), empty=True)
     require_own_data(cluster, server)
     if force:
         require_may_start_empty(cluster, [server])

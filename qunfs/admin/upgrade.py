@@ -159,12 +159,17 @@ class RollingRestart:
             if server not in running:
                 raise LocalError(f"server {server} is not running; first start it: qunfs up {self._directory}")
             self._require_restartable(server)
-        collect_servers(self._cluster, self._client)  # Fail now if this release cannot serve the cluster's protocol.
+        view = collect_servers(self._cluster, self._client)  # This fails if this release cannot serve the protocol.
+        for server in servers:
+            self._require_disks(server, view)
         return servers
 
     def await_others(self, server: int | None = None, action: stop_safety.Action = stop_safety.Action.STOP) -> None:
         """Wait until ``server``, or any one server if it is None, can safely stop.  Raises LocalError on timeout."""
         view = self._await("no server may stop", lambda view: stop_safety.obstacles(view, action, server))
+        if server is None and action is stop_safety.Action.STOP:
+            for one in running_here(self._cluster):
+                self._require_disks(one, view)
         for problem in stop_safety.obstacles(view, stop_safety.Action.STOP, server):
             self._warn(f"stop no other server yet: {problem}; {problem.remedy}")
 
@@ -201,8 +206,15 @@ class RollingRestart:
                 f"server {server} has come back with {release}, since its unit names another installation; run: {renew}"
             )
 
+    def _require_disks(self, server: int, view: ClusterView | None = None) -> None:
+        empty = view is not None and server in view.status.those(lambda one: one.lacks_data)
+        try:
+            disks.require_present(self._cluster, *disks.directories_of(self._cluster, server), empty=empty)
+        except LocalError as error:
+            raise LocalError(f"server {server} must not stop, because it would not start again: {error}") from error
+
     def _require_restartable(self, server: int) -> None:
-        disks.require_present(self._cluster, self._cluster.data_directory(server))
+        self._require_disks(server)
         options = processes.options_of(processes.replica_pid(self._cluster, server) or 0)
         if options is None and not systemd_units.are_installed(self._cluster):
             raise LocalError(

@@ -52,7 +52,8 @@ def _other_remedy(view: ClusterView, one: Problem) -> str:
         return one.remedy.rpartition("; if ")[0] if is_needed and view.cluster.t else ""
     if one.server in _stuck(view) and one.server in view.unreadable:
         if "--accept-loss" in view.unreadable[one.server]:
-            return f"too few servers can rebuild it; to give up its newest operations: qunfs up {where} --accept-loss"
+            lost = "its newest operations" + ", and every disk that is still not mounted" * bool(view.missing_disks)
+            return f"too few servers can rebuild it; to give up {lost}: qunfs up {where} --accept-loss"
         return "it cannot use its data, and too few servers can rebuild it; see its log"
     if one.server is not None and re.search("qunfs (rebuild|server replace)", one.remedy):
         if not view.cluster.t:

@@ -145,12 +145,13 @@ def _inspect_disks(view: ClusterView) -> None:
     cluster = view.cluster
     for server, row in enumerate(view.rows):
         is_stopped = row["state"] == NOT_RUNNING
+        log, data = processes.server_log(cluster, server), cluster.data_directory(server)
+        last = processes.tail_of(log) if is_stopped else ""
         if is_stopped or (row["pid"] and server in view.blocks and not view.blocks[server].is_up):
             for directory in disks.directories_of(cluster, server):
-                if why := disks.why_missing(cluster, directory):
+                if why := disks.why_missing(cluster, directory, empty="no disk is mounted" in last):
                     view.missing_disks.setdefault(server, why)
-        log, data = processes.server_log(cluster, server), cluster.data_directory(server)
-        if is_stopped and "to rebuild, run: " in (last := processes.tail_of(log)):
+        if "to rebuild, run: " in last:
             with suppress(OSError):  # The message is outdated if the data has been changed since.
                 if all(path.stat().st_ctime <= log.stat().st_mtime for path in (data, *data.iterdir())):
                     view.unreadable[server] = last

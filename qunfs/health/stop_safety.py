@@ -53,9 +53,6 @@ def obstacles(view: ClusterView, action: Action, server: int | None = None) -> l
     # A rebuild keeps the blocks, and a scrub cannot reach them until this replica runs.
     if action is Action.REBUILD and server in view.unreadable:
         others = [one for one in others if one.code is not Code.BLOCKS_LOST]
-    # Ignore broken links to a server that is being replaced.  A server that stays needs its links to come back.
-    if action is Action.REPLACE:
-        others = [one for one in others if one.peers != (server,)]
     if action is Action.RESIZE or len({one.server for one in others} - {None}) >= view.cluster.t:
         return others
     return [one for one in others if one.server is None]

@@ -1,7 +1,10 @@
 """Keep a server from using a bare mount point in place of its disk.
 
 If ``data`` or ``blocks`` is on a disk of its own, the file ``data.mounted`` or ``blocks.mounted`` beside it names the
-mount point.  An empty file stands for the directory itself.
+mount point.  Removing that file gives up the disk.
+
+Protocol 15 left the file empty, which stands for the directory itself, and ignored it if there was data.  Such data may
+have been moved or rebuilt there.  Either way it can be the server's only current data, so it still opens.
 """
 
 import os
@@ -19,8 +22,11 @@ def directories_of(cluster: Cluster, server: int) -> list[Path]:
     return [cluster.data_directory(server), *[cluster.blocks_directory(server)] * cluster.replicates_contents]
 
 
-def why_missing(cluster: Cluster, directory: Path) -> str:
-    """Return which disk a directory lacks and what to do about it, or "" if it lacks none."""
+def why_missing(cluster: Cluster, directory: Path, *, empty: bool = False) -> str:
+    """Return which disk a directory lacks and what to do about it, or "" if it lacks none.
+
+    ``empty`` says that any database in the directory is unused, or about to be set aside.
+    """
     home, where = directory.parent, shlex.quote(str(cluster.directory))
     try:
         require_link_target(home)
@@ -36,16 +42,20 @@ def why_missing(cluster: Cluster, directory: Path) -> str:
         return ""
     if (bare := _bare_mount_point(directory)) is None:
         return ""
+    with suppress(OSError):
+        if not empty and not read_small(_marker(directory)) and (directory / "data.mdb").exists():
+            return ""
+    markers = [str(_marker(one)) for one in (home / "data", home / "blocks") if _bare_mount_point(one) == bare]
     return (
         f"no disk is mounted at {bare}{'' if bare == directory else f', for {directory}'}: mount it; if it is gone "
-        f"for good, mount an empty one, or do without: qunfs up {where} --accept-loss"
+        f"for good or its files were moved here, give it up: rm -f {shlex.join(markers)}"
     )
 
 
-def require_present(cluster: Cluster, *directories: Path) -> None:
+def require_present(cluster: Cluster, *directories: Path, empty: bool = False) -> None:
     """Raise LocalError if the disk of one of the directories is missing."""
     for directory in directories:
-        if why := why_missing(cluster, directory):
+        if why := why_missing(cluster, directory, empty=empty):
             raise LocalError(why)
 
 

@@ -36,7 +36,7 @@ from qunfs.protocol.model.errors import DataLost, LocalError, MalformedMessage, 
 from qunfs.protocol.model.messages import Chore
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.admission import Rights
-from qunfs.protocol.replica.startup import Outdated
+from qunfs.protocol.replica.startup import Outdated, is_unused
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.registers.messages import is_about_registers
 from qunfs.server.checkpoints import CheckpointScheduler
@@ -689,6 +689,10 @@ def _run_once(
     service = None
     closing = ExitStack()  # Use an ExitStack, because in "finally" mypyc would assume that service is not None.
     try:
+        if why := disks.why_missing(cluster, cluster.data_directory(server), empty=True):
+            if is_unused(store):  # Protocol 15 created a database while it waited for the disk.
+                raise LocalError(why)
+            log.warning("server %d uses the data that an earlier release left, but %s", server, why)
         service = Service(cluster, server, store, durability, replica_factory, carried.shunned, carried.reads)
         closing.callback(service.registers.close)
         closing.callback(service.compaction.close)

@@ -133,10 +133,11 @@ def test_servers_with_deleted_files_are_rebuilt_one_at_a_time(made):
     assert codes(obstacles(view, Action.REBUILD, 1)) == ["REPLICA_REBUILDING"]
 
 
-def test_links_to_a_server_do_not_block_its_replacement(made):
+def test_links_to_a_server_block_its_replacement_unless_it_is_dead(made):
     view = view_of(made, everywhere(unreached=[(0, "timed out")]) | {0: {"unreached": [(1, "timed out")]}})
-    assert not obstacles(view, Action.REPLACE, 0)
+    assert obstacles(view, Action.REPLACE, 0)
     assert obstacles(view, Action.REPLACE, 1)
+    assert not obstacles(view_of(made, everywhere(unreached=[(0, "timed out")]) | {0: None}), Action.REPLACE, 0)
     assert all(obstacles(view, action, 0) for action in (Action.STOP, Action.REBUILD)), "it could not come back"
 
 

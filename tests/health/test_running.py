@@ -102,5 +102,5 @@ def test_lost_files_count_until_a_scrub_finds_none(house):
     house.text("contents scrub", "--quick")
     assert check(c)[0] == 0
     processes.stop(made, range(made.n))
-    with pytest.raises(LocalError, match="no server answers, so the others may lack blocks"):
+    with pytest.raises(LocalError, match="no server answers"):
         here("server", "replace", c, 3)

@@ -1,14 +1,21 @@
 """A directory whose disk is not mounted, in each way that a disk can be attached."""
 
+import shlex
 import shutil
+import subprocess
+from contextlib import closing
 
 import pytest
 
 from qunfs import cluster
+from qunfs.admin.rebuild import discard
+from qunfs.admin.upgrade import RollingRestart
 from qunfs.block_server import process
-from qunfs.host import disks
+from qunfs.host import disks, processes, systemd_units
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.replica import startup
 from qunfs.server import service
+from qunfs.server.store import open_store
 from tests.support.disks import disk
 
 
@@ -64,3 +71,42 @@ def test_neither_process_writes_to_a_bare_mount_point(made, monkeypatch):
     with pytest.raises(LocalError):
         service.run(made, 0)
     assert [list(one.iterdir()) for one in disks.directories_of(made, 0)] == [[], []]
+
+
+@pytest.mark.parametrize("shared", [False, True])
+def test_the_advised_command_gives_up_one_disk_of_one_server(tmp_path, shared):
+    made = cluster.create(tmp_path / "a b", b=0, t=1, contents="replicated")
+    directories = [*disks.directories_of(made, 0), *disks.directories_of(made, 1)]
+    for number, directory in enumerate(directories):
+        (target := tmp_path / "disk" / str(number)).mkdir(parents=True)
+        directory.symlink_to(target)
+        directory.with_suffix(".mounted").write_text(str(target.parent if shared else target))
+    subprocess.run(shlex.split(disks.why_missing(made, directories[1]).rpartition(": ")[2]), check=True)
+    assert [bool(disks.why_missing(made, one)) for one in directories] == [not shared, False, True, True]
+
+
+@pytest.mark.parametrize(("marker", "is_used", "opens"), [("", True, True), ("", False, False), ("data", True, False)])
+def test_data_that_protocol_15_used_off_its_disk_opens(tmp_path, monkeypatch, marker, is_used, opens):
+    def serve(*_):
+        raise InterruptedError
+
+    made = cluster.create(tmp_path / "c", b=0, t=1)
+    with closing(open_store(data := made.data_directory(0), {})) as store:
+        store.set_note(startup._OWN, b"begun" * is_used)
+        store.commit()
+    data.with_suffix(".mounted").write_text(marker)
+    monkeypatch.setattr(service, "Service", serve)
+    monkeypatch.setattr(service, "genesis_rows", lambda *_: {})
+    with pytest.raises(InterruptedError if opens else LocalError):
+        service.run(made, 0)
+    with pytest.raises(LocalError, match=r"data\.mounted"):  # It would not start without that data.
+        discard(made, 0, force=True)
+
+
+@pytest.mark.parametrize("name", ["data", "blocks"])
+def test_an_upgrade_stops_no_server_that_lacks_a_disk(made, monkeypatch, name):
+    (made.server_directory(0) / f"{name}.mounted").write_text(name)
+    monkeypatch.setattr(processes, "options_of", lambda _: [])
+    monkeypatch.setattr(systemd_units, "stop", lambda *_: pytest.fail("the server was stopped"))
+    with pytest.raises(LocalError):
+        RollingRestart(made, None, 0.0, print, print).stop(0)

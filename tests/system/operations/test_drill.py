@@ -109,12 +109,12 @@ class Drill:
         )
         self.hosts.await_check("admin", DIR, 0)
 
-    def boot_with_late_disks(self, code: str, *late: str) -> None:
-        """Reboot all servers, and mount some disks only once ``status`` reports this code for each of their servers."""
+    def boot_with_late_disks(self, *late: str) -> None:
+        """Reboot all servers, and mount some disks only once ``status`` reports that their servers are down."""
         for host in late:
             self.hosts.run(host, "mv /etc/fstab /etc/fstab.late")  # or systemd would wait for the disks
         self.hosts.reboot(*self.units.keys() - {"admin"})
-        expected = {(code, server) for host in late for server in self.units[host]}
+        expected = {("REPLICA_DOWN", server) for host in late for server in self.units[host]}
         eventually(self._problems, expected.issubset)
         for host in late:
             self.hosts.run(host, "mv /etc/fstab.late /etc/fstab; mount -a; systemctl daemon-reload")
@@ -344,7 +344,7 @@ def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
     drill.upgrade()
     drill.verify()
 
-    drill.boot_with_late_disks("DATA_MISSING", "server1", "server3")
+    drill.boot_with_late_disks("server1", "server3")
     drill.verify()
 
     drill.follow("monitoring.md")
@@ -385,7 +385,7 @@ def test_on_nine_hosts(drill: Drill, hosts: Hosts) -> None:
     drill.verify()
 
     hosts.reboot("admin")
-    drill.boot_with_late_disks("REPLICA_DOWN", "server0", "server2")  # Their links lead nowhere.
+    drill.boot_with_late_disks("server0", "server2")  # Their links lead nowhere.
     drill.verify()
     drill.verify_without("server0", 0)
     assert drill.admin(f"find {DIR} -path '*/servers/*'") == ""

@@ -92,7 +92,7 @@ def test_a_cluster_whose_disks_are_all_unmounted_serves_no_empty_file_system(tmp
     made = cluster.create(tmp_path / "c", b=0)
     with disks.disk(made.data_directory(0), "size=4096m"), started(made, [0]):
         await_problems(made)
-    with pytest.raises(LocalError, match="--accept-loss"), started(made, [0]):
+    with pytest.raises(LocalError, match=r"data\.mounted"), started(made, [0]):
         pass
     with started(made, [0], [*ASYNC, "--accept-loss"]):
         await_problems(made)
