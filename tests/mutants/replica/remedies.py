@@ -1,6 +1,6 @@
 """Broken rules for the commands that give up a server's data, and for the advice to run them."""
 
-from qunfs.admin import rebuild
+from qunfs.admin import membership_changes, rebuild, upgrade
 from qunfs.health import advice, stop_safety
 from qunfs.host import serve_options
 from tests.mutants.mutant import mutant
@@ -43,3 +43,23 @@ def options_are_forgotten() -> None:
 def a_scrub_is_always_advised() -> None:
     """The operator is told to remove files whose blocks are on a stopped server."""
     returns(advice._before_scrubbing, "")
+
+
+@mutant(
+    "a replacement needs a running cluster",
+    RULE,
+    "tests/system/operations/test_successors_stopped.py::test_a_second_server_is_not_replaced_before_the_first_has_learnt",
+)
+def a_stopped_cluster_is_trusted() -> None:
+    """More servers are emptied than the others can rebuild."""
+    returns(membership_changes._has_never_run, True)
+
+
+@mutant(
+    "an upgrade checks the disks first",
+    "docs/guides/upgrade.md, one server at a time",
+    "tests/host/test_disks.py::test_an_upgrade_stops_no_server_that_lacks_a_disk",
+)
+def an_upgrade_ignores_disks() -> None:
+    """A server is stopped, and does not start again."""
+    returns(upgrade.RollingRestart._require_disks, None)
