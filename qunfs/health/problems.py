@@ -160,6 +160,11 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
         if replica.lacks_data:
             what = "is empty" if replica.lacks_data == "empty" else "has an older copy"
             remedy = "mount its own disk there, and restart it" if stuck else ""
+            if not stuck and status.those(lambda one: one.count("damaged_objects") > 0):
+                remedy = (
+                    "restart it with its own disk, or wait for the others' repairs; if those never end: "
+                    "qunfs rebuild DIR --server I --from-nothing"
+                )
             yield Problem(Code.DATA_MISSING, server, f"replica {server}: its data directory {what}", remedy=remedy)
     for server in status.silent():
         yield _silent(Code.REPLICA_DOWN, "replica", server, status.why.get(server), view)

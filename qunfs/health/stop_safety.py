@@ -64,7 +64,7 @@ def _first_to_rebuild(view: ClusterView) -> int | None:
     gone = [row["server"] for row in down if row["state"] == "silent" or "lacks_data" in row]
     found = problems(view)
     serving = [one.server for code in _STILL_SERVING for one in found if one.code is code]
-    return next(iter([*view.unreadable, *gone, *serving]), None)
+    return next(iter([*view.unreadable, *gone, *view.status.those(lambda one: one.lacks_data), *serving]), None)
 
 
 def require(view: ClusterView, action: Action, server: int) -> None:

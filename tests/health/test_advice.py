@@ -97,3 +97,10 @@ def test_no_scrub_is_advised_while_the_last_copies_may_be_out_of_reach(made):
     view = view_with(made, {1: "unreadable", 2: "lost blocks", 3: "lost blocks"})
     view.blocks[1].is_up = False
     assert re.findall(r"qunfs (\w+)", " ".join(one.remedy for one in causes(view))) == ["rebuild"]
+
+
+def test_an_empty_server_need_not_wait_for_damage_that_stays(made):
+    view = view_of(made, {1: {"damaged_objects": 1}, 2: {"lacks_data": "empty", "stage": "asking"}})
+    (remedy,) = [one.remedy for one in advised(view) if one.code is Code.DATA_MISSING]
+    assert remedy.endswith("--server 2 --from-nothing")
+    assert not obstacles(view, Action.REBUILD, 2)
