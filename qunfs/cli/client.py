@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
 
-First = Annotated[str, typer.Argument(metavar="DIR", help="Cluster directory; omit it if it is the current one.")]
+First = Annotated[str, typer.Argument(metavar="DIR", help="Cluster directory.  If you are in it, give only NAME.")]
 Second = Annotated[str | None, typer.Argument(metavar="NAME", help="Name of the client.", show_default=False)]
 
 

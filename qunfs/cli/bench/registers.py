@@ -49,9 +49,10 @@ def registers(
 ) -> None:
     """Compare registers with Q/U's counters.
 
-    At each fault level, all register variants run on the server processes of one Q/U cluster, each on as many as it
-    needs.  A "first read" verifies the value's signature, and a "read" finds it already verified.  Each level takes
-    about a minute.
+    A register is a small named value that can only be read or overwritten.  Its variants assume different things about
+    the network and about signatures, and so need different numbers of the cluster's servers.  Where writers sign their
+    values, a "first read" verifies the signature, and a "read" finds it already verified.  Each fault level takes about
+    a minute.
 
     \b
     Example:

@@ -91,9 +91,10 @@ def work(
     random, grep, tar, random-again, git-status and imports.  It also times opening a cached file, and counts opens that
     see stale data.  Each rival needs a --rival-mount.  Here --delay applies to the rivals too, and needs root.
 
-    With --reading, --steps selects other jobs instead, which report milliseconds for each unit of work: ls-l,
-    random-write, direct-read, append, sqlite, create-remove, parallel-read, make-j4 and rename-dir, or everyday for all
-    nine.  They grow with --entries up to 256.  random-write and direct-read need fio, and make-j4 a C compiler.
+    With --reading, --steps can select other jobs for the fresh mount, some of which also write: ls-l, random-write,
+    direct-read, append, sqlite, create-remove, parallel-read, make-j4 and rename-dir, or everyday for all nine.  They
+    report milliseconds per file, call or commit.  Set --entries below 256 to make them shorter.  random-write and
+    direct-read need fio, and make-j4 a C compiler.
 
     \b
     Example:
