@@ -162,8 +162,10 @@ def _sweep(home: ObjectView, own: bytes, now: int) -> int:
 def _make_room(home: ObjectView, own: bytes, operation: Operation, sessions: int) -> None:
     """Evict one client's oldest sessions so that a new or longer entry fits.  Other clients are not affected."""
     size, others = 0, [row for row in _newest_first(home, own[:_CLIENT_END], operation.lasting) if row[0] != own]
-    if protocol_of(operation.version) >= CORRECTED_CLOCKS:  # Entries from the future would outlast all live ones.
-        others.sort(key=lambda row: is_misdated(_stamp_of(row[1]) * 1000, operation.client_time))
+    future = len([row for row in others if is_misdated(_stamp_of(row[1]) * 1000, operation.client_time)])
+    # Entries from the future never expire, but new sessions may get them too.  So neither kind may fill the cache.
+    if 2 * future > len(others) and protocol_of(operation.version) >= CORRECTED_CLOCKS:
+        others = others[future:] + others[:future]
     for newer, (key, entry) in enumerate(others, start=1):
         size += max(len(entry), ENTRY_BYTES_MIN)
         if newer >= sessions and size >= CLIENT_BYTES_MAX:

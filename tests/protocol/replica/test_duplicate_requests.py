@@ -342,6 +342,14 @@ def test_entries_from_the_future_are_evicted_first(protocol, retried):
     assert home.run(0, 0, sequence=2) == retried
 
 
+def test_a_few_entries_from_the_future_are_kept():
+    home, version = Home(), version_in(16, 1)
+    assert home.run(0, 0, since=START + DAY) == 1
+    for session in range(1, 260):
+        home.run(session, session * 1000, version=version)
+    assert home.run(0, 0, since=START + DAY) == 1
+
+
 def _stage_with_a_future_horizon(first=INCREMENT):
     stage = DelegationHarness()
     actor = Actor(stage, 1)
