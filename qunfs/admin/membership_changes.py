@@ -131,16 +131,24 @@ def require_others(loaded: Cluster, server: int, action: stop_safety.Action = st
     require_newest_of(view.status)
     if view.status.replicas or running_here(loaded):
         stop_safety.require(view, action, server)
-    elif action is stop_safety.Action.REPLACE and not _has_never_run(loaded):
+    elif action is stop_safety.Action.REPLACE:
+        _require_data_of_stopped(loaded, server)
+
+
+def _require_data_of_stopped(cluster: Cluster, server: int) -> None:
+    """Check from local files that a stopped cluster could rebuild a replaced server.  Raises LocalError."""
+    empty = {one for one in range(cluster.n) if cluster.is_here(one) and not has_data(cluster, one)}
+    if len(empty) == cluster.n:
+        if all(is_loopback(one.host) for one in cluster.servers):
+            return  # The cluster has never run.
+        empty = set()  # qunfs init left these directories, and the servers run elsewhere.
+    unsure = sorted(empty.union(one.index for one in cluster.servers if one.replacement) - {server})
+    where = shlex.quote(str(cluster.directory))
+    if len(unsure) >= cluster.t:
         raise LocalError(
-            f"server {server} {action.refusal}: no server answers, so the others may lack data; start them "
-            f"first: qunfs up {shlex.quote(str(loaded.directory))}"
+            f"a new server {server} could not be rebuilt: {named('server', unsure)} may have no data. After a "
+            f"replacement, run: qunfs up {where} && qunfs rebuild {where} --server {unsure[0]}; if more disks are lost "
+            "than t, bring the data back"
         )
-
-
-def _has_never_run(cluster: Cluster) -> bool:
-    """Return whether all servers belong on this machine, and none has stored anything."""
-    return all(
-        is_loopback(one.host) and cluster.is_here(one.index) and not has_data(cluster, one.index)
-        for one in cluster.servers
-    )
+    if cluster.replicates_contents:
+        raise LocalError(f"no server answers, so the others may lack blocks; give --force, or first: qunfs up {where}")

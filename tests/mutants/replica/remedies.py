@@ -46,13 +46,13 @@ def a_scrub_is_always_advised() -> None:
 
 
 @mutant(
-    "a replacement needs a running cluster",
+    "a stopped cluster's files are checked before a replacement",
     RULE,
     "tests/system/operations/test_successors_stopped.py::test_a_second_server_is_not_replaced_before_the_first_has_learnt",
 )
 def a_stopped_cluster_is_trusted() -> None:
     """More servers are emptied than the others can rebuild."""
-    returns(membership_changes._has_never_run, True)
+    returns(membership_changes._require_data_of_stopped, None)
 
 
 @mutant(

@@ -26,10 +26,8 @@ def _stopped(directory: Path, b: int) -> str:
 def test_a_second_server_is_not_replaced_before_the_first_has_learnt(tmp_path: Path) -> None:
     """Neither could learn, and their old data would be set aside again if it were put back."""
     directory = _stopped(tmp_path / "c", 1)
-    with pytest.raises(LocalError):
-        replace(directory, "0")
-    replace(directory, "0", force=True)
-    with pytest.raises(LocalError, match="no server answers"):
+    replace(directory, "0")
+    with pytest.raises(LocalError, match="server 0 may have no data"):
         replace(directory, "1")
     assert cluster.load(directory).version == 2
 
@@ -61,8 +59,8 @@ def test_unused_folders_of_named_hosts_do_not_say_that_nobody_has_data(tmp_path:
     """Else all could be replaced, one after the other.  ``127.1`` counts as a name, and calls to it stay here."""
     addresses = [("127.1", server.port) for server in cluster.create(tmp_path / "free").servers]
     directory = cluster.create(tmp_path / "c", addresses=addresses).directory
-    replace(str(directory), "0", force=True)
-    with pytest.raises(LocalError, match="no server answers"):
+    replace(str(directory), "0")
+    with pytest.raises(LocalError, match="server 0 may have no data"):
         replace(str(directory), "1")
     assert cluster.load(directory).version == 2
 
