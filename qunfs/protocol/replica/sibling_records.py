@@ -27,7 +27,7 @@ class SiblingRecords:
         """False during the rebuild of a whole disk, which has kept no records."""
         self._after = 0
         self._records: dict[int, dict[int, Candidate]] = {}
-        """For each lost object, a map from sibling to the unproven record there that names both."""
+        """Unproven records that name a lost object, keyed by that object and then by the sibling that holds them."""
         self.awaited: dict[int, list[int]] = {}
         """Map from lost object to the siblings whose records hold up its rebuild."""
 
