@@ -66,11 +66,14 @@ class LifeLiar(Liar):
         """Stop lying, or begin again."""
         if keeps_truce != self.keeps_truce and not self.is_replaced:
             self.keeps_truce = keeps_truce
-            # A correct server has started.  Without a start or objects, others would take its disk for an empty one.
-            if keeps_truce and not has_objects(self._stores[0]):
-                self._lives[0]._lives.note(self.index, Life(self._lives[0]._lives.numbers()[self.index], 1))
+            self._show_a_start()
             self.world.trace(f"{self.address} {'keeps a truce' if keeps_truce else 'lies again'}")
             self.tell_clients(LivesReply(self._lives[0]._lives.numbers()).pack())
+
+    def _show_a_start(self) -> None:
+        """Have a start during a truce, even in an incarnation that is confirmed late, or the disk would look empty."""
+        if self.keeps_truce and not self.is_replaced and not has_objects(self._stores[0]):
+            self._lives[0]._lives.note(self.index, Life(self._lives[0]._lives.numbers()[self.index], 1))
 
     def be_replaced(self) -> Replica:
         """A correct server with an empty disk takes its place, and is returned.  Other oracles do not watch that."""
@@ -94,6 +97,7 @@ class LifeLiar(Liar):
     def _handle(self, origin: Origin, payload: bytes) -> None:
         life = self._lives[0 if self.keeps_truce else origin.principal % len(self._lives)]
         if origin.is_server and payload[0] in _OF_LIVES:  # twins have one set of keys
+            self._show_a_start()
             for twin in self._lives:
                 if twin is not life:
                     self._step(twin, origin, payload)

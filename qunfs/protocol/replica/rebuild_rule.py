@@ -3,7 +3,7 @@
 For the safety argument, see docs/internals/protocol.md, "Rebuilding".
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from hashlib import blake2b
 from typing import NamedTuple
 
@@ -73,16 +73,8 @@ def least_time_without(
     return None if server is None or server in lacking else histories[server].latest.lt
 
 
-def found_in(
-    quorums: QuorumSystem,
-    histories: Mapping[int, ReplicaHistory],
-    least: LogicalTimestamp,
-    also_holding: Callable[[Candidate], int] | None = None,
-) -> Found | None:
-    """Return a trustworthy history whose latest record is no earlier than ``least``, or None if there is none.
-
-    ``also_holding`` returns the bit mask of further servers that hold a record, but cannot supply it.
-    """
+def found_in(quorums: QuorumSystem, histories: Mapping[int, ReplicaHistory], least: LogicalTimestamp) -> Found | None:
+    """Return a trustworthy history whose latest record is no earlier than ``least``, or None if there is none."""
     shown_by: dict[ReplicaHistory, int] = {}
     for server, history in histories.items():
         shown_by[history] = shown_by.get(history, 0) | 1 << server
@@ -90,7 +82,7 @@ def found_in(
         head, latest = history.head, history.latest
         if latest.lt < least:
             break
-        if not quorums.contains_repairable(_holders(histories, latest) | (also_holding(latest) if also_holding else 0)):
+        if not quorums.contains_repairable(_holders(histories, latest)):
             continue
         if latest is not head:
             holders = _holders_as_head(histories, head)
@@ -105,34 +97,6 @@ def found_in(
             if quorums.exceeds_malevolent(bases):  # This server too may have known it to be established.
                 return Found(based_on_head(history), holders, True)
             return Found(history, holders, False)
-    return None
-
-
-def found_under_barrier(
-    quorums: QuorumSystem,
-    histories: Mapping[int, ReplicaHistory],
-    least: LogicalTimestamp,
-    own_record: Callable[[Candidate], Candidate | None],
-) -> Found | None:
-    """Return a history with a barrier no earlier than ``least``, above a head that no quorum need hold.
-
-    The barrier forbids new acceptances.  So unless the head's version is established, this server takes the record of
-    it that it holds on a sibling, which ``own_record`` returns.
-    """
-    exceeds = quorums.exceeds_malevolent
-    barriers = [one.latest for one in histories.values() if one.latest is not one.head and one.latest.lt >= least]
-    for barrier in [one for one in barriers if exceeds(_holders(histories, one))]:
-        for history in histories.values():
-            base, head = history.base, history.head
-            holders = mask_of([s for s, other in histories.items() if other.head.segment == head.segment])
-            alike = mask_of([s for s, other in histories.items() if other.head == head])
-            if head.lt > barrier.lt or not exceeds(alike) or not quorums.contains_repairable(holders):
-                continue
-            if exceeds(mask_of([s for s, other in histories.items() if other.base.segment == head.segment])):
-                return Found(ReplicaHistory((head, barrier)), holders, True)
-            own, bases = own_record(head), mask_of([s for s, other in histories.items() if other.base == base])
-            if own is not None and base.lt < own.lt < barrier.lt and exceeds(holders & bases):
-                return Found(ReplicaHistory((base, own, barrier)), holders, False)
     return None
 
 
@@ -151,14 +115,14 @@ def found_closed(
             holders[segment] = holders.get(segment, 0) | 1 << server
             if quorums.exceeds_malevolent(holders[segment]):
                 hosts = mask_of([s for s, other in histories.items() if other.base.segment == segment])
-                return Found(ReplicaHistory((_renewal(obj, history.base),)), hosts, True)
+                return Found(ReplicaHistory((private_renewal(obj, history.base),)), hosts, True)
     return None
 
 
-def _renewal(obj: int, shown: Candidate) -> Candidate:
+def private_renewal(obj: int, shown: Candidate) -> Candidate:
     """Build a new COPY record of the version in ``shown``, using only the fields that identify that version.
 
-    Each server that closed the object may hold a different record, and any one of them may be forged.  The new record
+    Each server that has the version may hold a different record, and any one of them may be forged.  The new record
     follows a barrier that no server has, so no server can be made to adopt it.
     """
     version = shown.src

@@ -26,12 +26,12 @@ from qunfs.protocol.replica.rebuild_rule import (
     Found,
     found_closed,
     found_in,
-    found_under_barrier,
     history_in,
     least_time_without,
     newest_established,
     versions_of,
 )
+from qunfs.protocol.replica.restore_rule import Restoration
 from qunfs.protocol.replica.sibling_records import SiblingRecords
 from qunfs.protocol.store.interface import StoreView
 
@@ -49,6 +49,8 @@ _TIMEOUT_S_MAX: Final = 8.0
 _ESTABLISHED_KEPT: Final = 65_536
 """Maximum size of ``Learning._established_at``.  Losing an entry only means that objects are requested twice."""
 _TOGETHER_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
+_RESTORES_EVERY: Final = 3
+"""Every third attempt at a damaged object tries :mod:`restore_rule`, whose barrier costs the next writer a repair."""
 
 _UNSETTLED_REPORTED_MAX: Final = 65_536
 """Maximum number of objects still awaiting a retry with which a rebuilding server serves its peers' rebuilds."""
@@ -144,8 +146,9 @@ class Learning:
         """Last object id of the page being processed, or 0 if there is none."""
         self._retry_at = 0.0
         self._siblings = SiblingRecords(store, is_needed=learnt_to >= _END)
-        self.own_bit = 0
-        """This server's bit in a mask of servers."""
+        self._attempts: dict[int, int] = {}
+        self._restored: dict[int, Candidate | None] = {}
+        """Map from an object to the record that its planned history has from a kept sibling."""
         self.given_up: set[int] = set()
         """The objects that have been damaged since before this incarnation, and are not erased yet."""
         self.recall_leases: Callable[[list[int], float], bool] | None = None
@@ -375,10 +378,9 @@ class Learning:
             closed = found_closed(self._quorums, obj, histories, witnesses.closed(obj))
             lacking = [s for s, listed in shown.items() if listed.get(obj) == b""]
             settled = closed or self._settled(obj, histories, lacking)
-            if self._siblings.is_needed and not self.knows(obj) and not (settled and settled.is_proven):
-                histories = {s: self._without_unaccepted(obj, history) for s, history in histories.items()}
-                settled = self._settled(obj, histories, lacking)
-            if settled is None:
+            self._restored.pop(obj, None)
+            is_usable = settled is not None and settled.is_proven and obj not in self._siblings.awaited
+            if (not is_usable and self._plan_restoration(obj, histories, lacking)) or settled is None:
                 continue
             if self.knows(obj) or self._siblings.allow(obj, settled):
                 found[obj] = settled
@@ -415,9 +417,7 @@ class Learning:
             # Keep the earliest lower bound on the timestamp.  A later bound may come from an update that has since been
             # discarded, and then no history might ever reach that time again.
             least = now_least if least == ZERO.lt else min(least, now_least)
-            found = found_in(self._quorums, histories, least, self._own_vote)
-            if found is None and self._siblings.is_needed:
-                found = found_under_barrier(self._quorums, histories, least, self._own_record)
+            found = found_in(self._quorums, histories, least)
         if found is None and not self.knows(obj):
             self.unsettled[obj] = least
         return found
@@ -435,18 +435,30 @@ class Learning:
                 return history.head
         return None
 
-    def _own_vote(self, record: Candidate) -> int:
-        """Return this server's bit if it still holds the record on a kept sibling, or else 0."""
-        return self.own_bit if self._siblings.is_needed and self._own_record(record) == record else 0
+    def _plan_restoration(self, obj: int, histories: Mapping[int, ReplicaHistory], lacking: list[int]) -> bool:
+        """Queue a damaged object's return to this server's own state, if that is due and safe.
 
-    def _without_unaccepted(self, obj: int, history: ReplicaHistory) -> ReplicaHistory:
-        """Return a peer's history without its head, if a sibling shows that this server did not help establish it."""
-        head = history.head
-        if head != history.base and history.base.src == head.bottom(obj):
-            for sibling, own in self._kept_histories(head).items():
-                if own.head.src != head.src and max(own.base.src, own.head.bottom(sibling)) < head.src:
-                    return ReplicaHistory([record for record in history.records if record != head])
-        return history
+        Return whether these replies are used up, since :meth:`SiblingRecords.allow` may judge them only once.
+        """
+        if not self._siblings.is_needed or self.knows(obj):
+            return False
+        self._attempts[obj] = self._attempts.get(obj, 0) + 1
+        if self._attempts[obj] % _RESTORES_EVERY:
+            return False
+        own = self._siblings.held(obj)
+        found = Restoration(self._quorums, obj, histories, lacking, self._kept_histories).history(own)
+        if found is None:
+            return False
+        if self._siblings.allow(obj, found):
+            self._restored[obj] = own
+            self._plans.append({obj: found})
+        else:
+            self.unsettled[obj] = ZERO.lt
+        return True
+
+    def _has_dropped_own(self, obj: int) -> bool:
+        """Return whether a sibling has dropped the record that an object was to get, while the rows were fetched."""
+        return obj in self._restored and self._restored[obj] != self._siblings.held(obj)
 
     def _plan(self, obj: int, found: Mapping[int, Found]) -> None:
         """Queue an object for rebuilding, or defer it until the other objects of its newest update can be rebuilt.
@@ -534,7 +546,7 @@ class Learning:
         needed = [(obj, lt) for obj, found in group.items() for lt in versions_of(found.history)]
         if not all(self._store.has_version(obj, lt) for obj, lt in needed):
             return
-        if self._is_leased(group):
+        if self._is_leased(group) or any(self._has_dropped_own(obj) for obj in group):
             return
         if len(group) == 1:
             ((obj, found),) = group.items()
@@ -546,6 +558,8 @@ class Learning:
         for obj in group:
             self.learnt += self.unsettled.pop(obj, None) is not None
             self._together.pop(obj, None)
+            self._attempts.pop(obj, None)
+            self._restored.pop(obj, None)
 
     def _is_leased(self, group: Group) -> bool:
         return self.recall_leases is not None and self.recall_leases(list(group), self._now)

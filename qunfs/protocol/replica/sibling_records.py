@@ -49,6 +49,12 @@ class SiblingRecords:
         self.is_done = not more
         return self.is_done and not self._met_damage
 
+    def held(self, obj: int) -> Candidate | None:
+        """Return the latest record that names a lost object, and that is still the head of its sibling."""
+        records = self._records.get(obj, {})
+        heads = [one for sibling, one in records.items() if (self._history(sibling) or ZERO_HISTORY).head == one]
+        return max(heads, key=lambda record: record.lt) if heads else None
+
     def allow(self, obj: int, found: Found) -> bool:
         """Return whether the history found for a lost object contains, renews or decides all records that name it."""
         records = self._records.get(obj, {})
@@ -77,6 +83,5 @@ def _unproven(history: ReplicaHistory) -> Candidate | None:
 
 
 def _is_covered(record: Candidate, obj: int, found: Found) -> bool:
-    head = found.history.head
-    is_renewed = head.src == record.src and head.lt > record.lt
-    return record in found.history or is_renewed or newest_established(found) > record.conditioned_on(obj)
+    is_replaced = found.history.holds(record.src) and found.history.head.lt > record.lt
+    return record in found.history or is_replaced or newest_established(found) > record.conditioned_on(obj)

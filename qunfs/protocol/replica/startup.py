@@ -123,7 +123,6 @@ class Beginning:
         self._is_ahead = False
         """True if any record was accepted since this server last incremented its start number."""
         self.learning = Learning(quorums, store, fetch, learnt_to, unsettled, learnt)
-        self.learning.own_bit = 1 << server
         self._was_whole = was_whole(store)
         self._knows_leases = False
         """True if this process has served before, so that it has already allowed for its predecessor's read leases."""

@@ -140,7 +140,7 @@ def learners_ignore_closers() -> None:
 @mutant("a learner renews what is closed", DEAD, f"{RULES}::test_a_learner_takes_no_record_from_a_liar_that_has_closed")
 def learners_take_a_closers_record() -> None:
     """A correct server holds, and vouches for, a record that a liar has made up."""
-    replace(rebuild_rule._renewal, lambda _obj, shown: shown)
+    replace(rebuild_rule.private_renewal, lambda _obj, shown: shown)
 
 
 @mutant("t+1 say that an object is gone", DEAD, f"{RULES}::test_a_liar_makes_no_file_seem_gone")

@@ -2,9 +2,10 @@
 
 from qunfs.protocol.client.query_round import QueryRound
 from qunfs.protocol.model.operation import Code
-from qunfs.protocol.replica import rebuild_rule, startup
+from qunfs.protocol.replica import rebuild_rule, replica_rebuild, startup
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.replica_rebuild import Learning
+from qunfs.protocol.replica.restore_rule import Restoration
 from qunfs.protocol.replica.sibling_records import SiblingRecords
 from qunfs.protocol.replica.startup import Beginning
 from qunfs.protocol.replica.state_machine import Replica
@@ -13,6 +14,8 @@ from tests.mutants.patching import replace, returns, wrap
 
 RULE = "docs/internals/protocol.md, repairing damaged objects"
 REBUILDING = "docs/internals/protocol.md, rebuilding"
+RESTORING = "docs/internals/protocol.md, restoring a replica's own state"
+RESTORED = "tests/protocol/replica/test_restore_rule.py::test_"
 DAMAGE = "docs/internals/protocol.md, damaged objects"
 TESTS = "tests/protocol/adversaries/test_damage_repair.py"
 FORGOTTEN = f"{TESTS}::test_a_forgotten_acceptance_counts_no_longer"
@@ -115,26 +118,68 @@ def repair_ignores_leases() -> None:
     returns(Learning._is_leased, False)
 
 
-@mutant("a repair ignores heads that it never accepted", RULE, UNFINISHED)
+@mutant("a repair ignores heads that it never accepted", RESTORING, UNFINISHED)
 def repair_needs_every_head() -> None:
     """Two servers and a client wait for each other."""
-    replace(Learning._without_unaccepted, lambda self, obj, history: history)
+    returns(Restoration._has_missed, False)
+
+
+@mutant("a replica restores its own record", RESTORING, UNFINISHED)
+def repair_needs_a_proven_head() -> None:
+    """Two servers and a client wait for each other."""
+    returns(SiblingRecords.held, None)
 
 
 @mutant(
-    "a repair counts its own record",
-    RULE,
-    f"{TESTS}::test_a_server_counts_itself_among_the_holders_of_a_siblings_record",
+    "a dropped record is not restored",
+    RESTORING,
+    f"{TESTS}::test_a_record_that_the_sibling_drops_meanwhile_is_not_restored",
 )
-def repair_counts_only_peers() -> None:
-    """Clients must finish a record that its own holders cannot get back."""
-    returns(Learning._own_vote, 0)
+def restoring_revives_a_loser() -> None:
+    """An update wins on one object and loses on another."""
+    returns(Learning._has_dropped_own, False)
 
 
-@mutant("a repair takes its own record under a barrier", RULE, UNFINISHED)
-def repair_needs_a_proven_head() -> None:
-    """Two servers and a client wait for each other."""
-    returns(rebuild_rule.found_under_barrier, None)
+@mutant("the peers' histories come first", RESTORING, f"{TESTS}::test_a_finished_update_is_repaired_without_a_barrier")
+def restoring_comes_first() -> None:
+    """Each repair leaves a barrier."""
+    replica_rebuild._RESTORES_EVERY = 1
+
+
+@mutant("replies are judged once", RESTORING, f"{TESTS}::test_replies_from_before_a_sibling_moved_on_are_not_used")
+def restoring_reuses_replies() -> None:
+    """A replica forgets a record that was established after its peers had replied."""
+    wrap(Learning._plan_restoration, lambda real, self, obj, *more: real(self, obj, *more) and obj in self._restored)
+
+
+@mutant("restoring forgets no version", RESTORING, f"{RESTORED}a_version_that_may_be_established_is_not_forgotten")
+def restoring_forgets_versions() -> None:
+    """An established update loses a holder."""
+    returns(Restoration._may_forget, False)
+
+
+@mutant("restoring forgets no promise", RESTORING, f"{RESTORED}the_barrier_is_after_every_promise")
+def restoring_forgets_barriers() -> None:
+    """A replica accepts what it has promised to refuse."""
+    wrap(Restoration._barrier, lambda real, self, least, head: real(self, head.lt, head))
+
+
+@mutant("no liar times a restored barrier", RESTORING, f"{RESTORED}a_liar_cannot_choose_the_time_of_the_barrier")
+def restoring_takes_any_time() -> None:
+    """All others refuse a correct replica's history."""
+    returns(Restoration._is_reached, True)
+
+
+@mutant("a restored base is established", RESTORING, f"{RESTORED}a_liar_cannot_choose_the_base")
+def restoring_takes_any_base() -> None:
+    """A liar and a correct replica prove a version that has lost."""
+    returns(Restoration._is_established, True)
+
+
+@mutant("a restored base is no peer's renewal", RESTORING, f"{RESTORED}a_renewal_that_may_have_lost_gains_no_holder")
+def restoring_takes_renewals() -> None:
+    """A copy that has lost passes for the latest record."""
+    returns(Restoration._is_original, True)
 
 
 @mutant(

@@ -21,14 +21,14 @@ RULES = "tests/protocol/replica/test_startup.py"
 )
 def what_was_passed_is_taken_over() -> None:
     """A server that had accepted a barrier accepts again what that was to keep out."""
-    wrap(rebuild_rule.found_in, lambda real, quorums, histories, least, _own: real(quorums, histories, ZERO.lt))
+    wrap(rebuild_rule.found_in, lambda real, quorums, histories, least: real(quorums, histories, ZERO.lt))
 
 
 @mutant("a repairable set holds it", LEARNING, f"{RULES}::test_what_fewer_hold_is_not_taken_over")
 def any_holders_will_do() -> None:
     """One of several rivals is taken over, of which another may be established."""
 
-    def from_anybody(real, quorums, histories, least, _own):
+    def from_anybody(real, quorums, histories, least):
         return real(Altered(quorums, contains_repairable=bool), histories, ZERO.lt)
 
     wrap(rebuild_rule.found_in, from_anybody)

@@ -6,7 +6,7 @@ import pytest
 
 from qunfs.admin.salvage import dated, origin_of
 from qunfs.dump.version_choice import Disk
-from qunfs.protocol.model.history import ZERO_HISTORY, Kind
+from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ReplicaHistory, method
 from qunfs.protocol.model.messages import Status, Type
 from qunfs.protocol.replica import sibling_records
 from qunfs.protocol.replica.startup import HAS_PAST
@@ -239,10 +239,71 @@ def test_an_update_that_no_quorum_can_finish_holds_up_no_repair(stage, acceptors
     stage.damage(1, B)
     stage.go(3.0)
     for history in (stage.held(A)[0], stage.held(B)[1]):
-        assert (history.latest, record in history) == (barrier, 0 in acceptors)
+        assert history.latest.lt >= barrier.lt
+        assert (history.latest.kind, record in history) == (BARRIER, 0 in acceptors)
 
 
-def test_a_server_counts_itself_among_the_holders_of_a_siblings_record(stage) -> None:
+def test_holders_of_an_update_get_it_back_under_a_barrier(stage) -> None:
+    record = stage.do(METHOD, [A, B], FIVE, range(3))
+    stage.do(BARRIER, [A, B], FIVE, ALL)
+    stage.damage(0, A)
+    stage.damage(1, B)
+    stage.go(3.0)
+    assert (stage.held(A)[0].head, stage.held(B)[1].head) == (record, record)
+
+
+@pytest.mark.pure
+def test_a_record_that_the_sibling_drops_meanwhile_is_not_restored(stage) -> None:
+    record = stage.do(METHOD, [A, B], FIVE, range(3))
+    stage.damage(0, A)
+    learning, planned = stage.replicas[0]._life.learning, []
+    take_over, learning._take_over = learning._take_over, planned.append
+    while not planned:
+        stage.go(0.1)
+    assert planned[-1][A].history.head == record
+    stage.stores[0].set_history(B, ReplicaHistory([stage.first[B]]))
+    take_over(planned[-1])
+    assert not stage.knows(0, A)
+
+
+@pytest.mark.pure
+@pytest.mark.parametrize("attempts", range(3))
+def test_replies_from_before_a_sibling_moved_on_are_not_used(stage, attempts) -> None:
+    record = stage.do(METHOD, [A, B], FIVE, range(3))
+    stage.damage(0, A)
+    learning, planned = stage.replicas[0]._life.learning, []
+
+    def take_page() -> None:
+        del learning._take_page
+        learning._siblings._history = lambda _: ReplicaHistory([method(record.lt._replace(time=9), (B,), (record.lt,))])
+        learning._attempts[A], learning._siblings.awaited[A] = attempts, [B]
+        learning._take_page()
+        planned.append(len(learning._plans))
+        learning._take_over = lambda _: None
+
+    learning._take_page = take_page
+    stage.go(1.0)
+    assert planned == [0]
+
+
+def test_an_old_copy_on_another_sibling_holds_up_no_repair(stage) -> None:
+    for kind, acceptors in ((METHOD, range(3)), (BARRIER, ALL), (COPY, ALL)):
+        stage.do(kind, [A, B], FIVE, acceptors)
+    record = stage.do(METHOD, [A, BESIDE_A], FIVE, range(3), client=2)
+    stage.damage(0, A)
+    stage.damage(1, BESIDE_A)
+    stage.go(3.0)
+    assert stage.held(A)[0].head == record
+
+
+def test_a_finished_update_is_repaired_without_a_barrier(stage) -> None:
+    record = stage.do(METHOD, [A, B], FIVE, FIVE)
+    stage.damage(0, A)
+    stage.go(3.0)
+    assert stage.held(A)[0].latest == record
+
+
+def test_a_server_gets_its_own_record_back_from_a_sibling(stage) -> None:
     record = stage.do(METHOD, [A, B], FIVE, range(3))
     stage.damage(0, A)
     stage.damage(1, B)
