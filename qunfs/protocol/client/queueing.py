@@ -25,6 +25,8 @@ _FAIR_TRIPS: Final = 3
 """Round trips that an operation may take for each waiter that is served before it.  One is usual."""
 _LAST_CALLS_SHARE: Final = 0.5
 """Share of its time at the front for which a client waits for the last b calls of a quorum."""
+_LAST_CALLS_MAX_S: Final = 0.25
+"""That share of the longest time that replicas grant.  A distant client asks for more."""
 _SURE_SHARE: Final = 0.25
 """Share of its time at the front, from the end of a wait, in which a failure means that a lower ticket has come."""
 _DELAY_MAX_S: Final = 1.0
@@ -86,7 +88,8 @@ class Place:
             # A client that was only overtaken keeps its ticket, or the same clients would overtake it again.
             if self.called_by and (failed.agreed or (told and context.now() > self._sure_until)):
                 self._ticket = 1 + max([self._ticket, told, *[self._next_time(obj) for obj in self._objects]])
-                self.leave()
+                # One ticket does not suit several objects, whose logical times may be far apart.
+                self._leave(self._ticket if len(self._objects) == 1 else 0)
             if told:
                 self._ticket, self._joined = self._ticket or told, self._joined or failed.began
             return True
@@ -187,8 +190,11 @@ class Place:
 
     def leave(self, done: UpdateRound | None = None) -> None:
         """Leave the queue.  The servers that have run the update in the round ``done`` need not be told."""
+        gone, ticket = (0, 0) if done is None else (done.agreed, done.candidate.lt.time + 1)
+        self._leave(ticket, gone)
+
+    def _leave(self, ticket: int, gone: int = 0) -> None:
         if self._objects:
-            gone, ticket = (0, 0) if done is None else (done.agreed, done.candidate.lt.time + 1)
             broadcast(self._context, Enqueue(self._objects, ticket, self._lot, 0), gone)
         self._objects, self.called_by, self._lot, self._tickets = (), 0, 0, {}
 
@@ -218,7 +224,8 @@ class _Call(Reading):
         """Do not wait long for the last calls: a liar may never call, and a rival stays first at a lagging server."""
         if self.is_nearly_complete():
             self.nearly_complete_at = self.nearly_complete_at or now
-            self.held_s = min(self.held_s, now - self.began + _LAST_CALLS_SHARE * self._request.hold_ms / 1000)
+            wait_s = min(_LAST_CALLS_MAX_S, _LAST_CALLS_SHARE * self._request.hold_ms / 1000)
+            self.held_s = min(self.held_s, now - self.began + wait_s)
             self.probe_at = self.began + self.held_s
 
     def judge(self, final: bool) -> bool | None:

@@ -139,6 +139,15 @@ class ContentionQueue(Generic[_Origin]):
         """Remove the waiter with this lot, or all of a connection's.  It claims to have earned ``ticket``."""
         self._remove(self._of(origin, lot), now, ticket)
 
+    def step_back(self, client: int, objects: tuple[int, ...], ticket: int, now: float) -> None:
+        """Raise a client's tickets as it asks.  After a split update, replicas would otherwise rank it differently."""
+        behind = [obj for obj in objects if obj in self.fronts and ticket > (self._floors.get((obj, client)) or 0)]
+        if behind:
+            self._charge(now)
+            for obj in behind:
+                self._send_back(client, obj, ticket)
+            self._call()
+
     def served(self, origin: _Origin, objects: tuple[int, ...], now: float, ticket: int = 0) -> None:
         """Remove the waiter whose update has run.  If that made a version, ``ticket`` follows its logical time."""
         front = [self.fronts[obj] for obj in objects if obj in self.fronts]

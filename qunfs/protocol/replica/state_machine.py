@@ -431,6 +431,8 @@ class Replica:
         waiter = Waiter(origin, 0 if origin.is_server else origin.principal, number, message, tickets)
         if not message.hold_ms:
             self._queue.leave(origin, now, message.lot, message.ticket)
+            if rights is not None:
+                self._queue.step_back(origin.principal, message.objects, message.ticket, now)
         elif rights is None or not self._has_queue(message.objects):
             self._queue.to_call.append(waiter)
         else:

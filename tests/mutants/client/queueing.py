@@ -107,6 +107,16 @@ def every_call_is_awaited() -> None:
     returns(queueing._Call.shorten_hold, None)
 
 
+@mutant(
+    "a distant client waits no longer for them",
+    QUEUE,
+    f"{CROWD}::test_a_distant_client_stops_waiting_while_it_is_still_at_the_front",
+)
+def distant_clients_outwait_their_places() -> None:
+    """The update arrives when its time at the front is over."""
+    queueing._LAST_CALLS_MAX_S = 60.0
+
+
 @mutant("who is not called asks for turns", QUEUE, f"{CROWD}::test_a_client_that_is_not_called_asks_for_turns")
 def waiters_never_give_up() -> None:
     """A rival that holds up each replica at another moment starves a client."""

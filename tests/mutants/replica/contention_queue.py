@@ -74,6 +74,12 @@ def waiters_cannot_leave() -> None:
     returns(ContentionQueue.leave, None, inside=Replica._enqueue)
 
 
+@_rule("a client steps back at all replicas", "test_a_client_that_steps_back_does_so_where_its_update_has_run_too")
+def split_updates_split_the_order() -> None:
+    """Replicas call different clients, until those ask for turns."""
+    returns(ContentionQueue.step_back, None)
+
+
 @_rule("a replica that is behind bars nobody", "test_a_replica_that_is_behind_bars_nobody")
 def lagging_replicas_bar_updates() -> None:
     """A replica that missed an update stays out of step."""

@@ -8,15 +8,16 @@ import pytest
 
 from qunfs.adversary.adaptive_liars import KINDS
 from qunfs.protocol.client import lease_recall
-from qunfs.protocol.client.queueing import Place
+from qunfs.protocol.client.queueing import Place, _Call
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.lease import CHECK, LEASE_BYTES
-from qunfs.protocol.model.messages import HEADER, QUEUE_UP, AskTurns, Status, Type, UpdateReply
+from qunfs.protocol.model.messages import HEADER, QUEUE_UP, AskTurns, Enqueue, Status, Type, UpdateReply
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
 from qunfs.protocol.model.protocol_numbers import QUEUED_TURNS, QUEUES
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica import time_slicing
+from qunfs.protocol.replica.contention_queue import HOLD_MAX_S
 from qunfs.protocol.replica.state_machine import Origin
 from tests.protocol.contention import FOUGHT_FOR, ContentionHarness, Rival, Worker
 from tests.support.harness import CREDENTIALS, appending
@@ -267,6 +268,13 @@ def test_a_client_does_not_wait_long_for_the_last_call_of_a_quorum():
     assert site.workers[0].done > 1
 
 
+def test_a_distant_client_stops_waiting_while_it_is_still_at_the_front():
+    call = _Call(Worker(Crowd(), 1).client._context, Enqueue((FOUGHT_FOR,), 1, 1, 2000), ())
+    call.began, call.replies = 0.0, 4
+    call.shorten_hold(0.0)
+    assert call.held_s == HOLD_MAX_S / 2
+
+
 def test_a_client_that_is_not_called_asks_for_turns():
     site = _call_only(Crowd(), range(3))
     site.until(lambda: site.workers[0].done, 21.0)
@@ -334,7 +342,7 @@ def test_a_client_that_loses_the_front_leaves_and_joins_with_a_later_ticket():
     site.until(lambda: len(requests()) >= 3, 0.1)
     first, leaving, second = requests()
     assert (leaving.lot, leaving.hold_ms) == (first.lot, 0)
-    assert second.ticket > first.ticket
+    assert leaving.ticket == second.ticket > first.ticket
 
 
 def test_a_client_that_is_overtaken_at_all_replicas_keeps_its_ticket():

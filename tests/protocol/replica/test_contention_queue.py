@@ -98,6 +98,15 @@ def test_neither_is_time_that_ends_with_an_update_that_changes_nothing():
         site.replica._queue.served(ONE, (A,), site.now)
 
 
+def test_a_client_that_steps_back_does_so_where_its_update_has_run_too():
+    site = Site()
+    site.join(ONE, 1)
+    site.join(ONE_AGAIN, 1, lot=2)
+    site.join(TWO, 2, lot=3)
+    assert site.update(ONE)[1] == [(ONE_AGAIN, b"1")]
+    assert site.join(ONE, 3, hold_ms=0) == [(TWO, b"1")]
+
+
 def test_the_lot_breaks_ties():
     site = Site()
     site.join(ONE, 5, lot=2)
