@@ -128,6 +128,8 @@ class ClientContext:
     """Map from object to the time lost in its queue, beyond what the number of waiters explains."""
     leases: HeldLeases | None = None
     """The read leases from the present servers, once the client has tried to use one."""
+    last_update_ns: int = 0
+    """Clock time at which the latest update began."""
 
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
         """Return a pause of randomised exponential length, multiplied by ``stretch``.

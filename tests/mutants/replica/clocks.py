@@ -3,6 +3,7 @@
 from qunfs.delegation import holder, write_back_sender
 from qunfs.net import tls
 from qunfs.objects import invocation
+from qunfs.protocol.client import update
 from qunfs.protocol.replica import abandoned_record_limit, admission, duplicate_requests
 from qunfs.snapshots import pinning
 from qunfs.snapshots.scrubbing import _SnapshotScrubber
@@ -10,11 +11,12 @@ from qunfs.upkeep import local_garbage
 from qunfs.upkeep.schedule import JobRecord
 from qunfs.vfs import files, inodes, open_file
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import wrap
+from tests.mutants.patching import replace, returns, wrap
 
 ONCE = "docs/internals/protocol.md, exactly once"
 WHERE = "docs/internals/protocol.md, corrected clocks"
 OLD = "tests/protocol/replica/test_duplicate_requests.py::test_"
+LOST = f"{OLD}an_update_passes_such_a_horizon_although_replies_are_lost"
 MTIME = "tests/objects/test_invocation.py::test_mtime_leaves_the_far_future_and_both_times_keep_changing"
 WRITES = "tests/vfs/test_commits.py::test_writes_have_the_present_time_after_a_clock_was_ahead"
 SCRUBS = "tests/snapshots/test_intruder_servers.py::test_a_scrub_"
@@ -30,6 +32,28 @@ def _never(*_: int) -> bool:
 def future_horizons_block_updates() -> None:
     """A directory stays unwritable for a year."""
     wrap(admission.in_time, lambda real, operation, wall_ns, limits, _: real(operation, wall_ns, limits))
+
+
+@mutant("attempts on one version get one answer", ONCE, LOST)
+def lost_replies_fail_at_future_horizons() -> None:
+    """A lost message gives EIO after the clocks are corrected."""
+    replace(update._UpdateAttempts._has_not_run, lambda self, phase: not self.may_have_run)
+
+
+@mutant(
+    "attempts on other versions stay in doubt",
+    ONCE,
+    f"{OLD}a_client_whose_replies_were_lost_for_hours_is_told_that_nobody_knows",
+)
+def any_attempt_passes_the_horizon() -> None:
+    """An update whose answer was evicted runs twice."""
+    returns(update._UpdateAttempts._basis, ())
+
+
+@mutant("a corrected clock drops the cached histories", WHERE, LOST)
+def histories_outlast_a_correction() -> None:
+    """The first attempt is on an old version, so a lost message gives EIO."""
+    returns(update._notice_corrected_clock, None)
 
 
 @mutant("but only just", ONCE, f"{OLD}such_a_horizon_lets_nothing_run_twice_and_admits_no_later_time")

@@ -14,6 +14,7 @@ from qunfs.nfsd.statuses import status_of
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from qunfs.objects.receipts import spent_bytes
+from qunfs.protocol.client import update, update_round
 from qunfs.protocol.model.errors import OutcomeUnknown, WrongClock
 from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -364,6 +365,26 @@ def _stage_with_a_future_horizon(first=INCREMENT):
 def test_an_update_passes_a_horizon_that_wrong_clocks_have_left_in_the_future():
     stage, actor = _stage_with_a_future_horizon()
     assert [one.end(one.begin(INCREMENT)).result for one in (actor, Actor(stage, 1))] == [pack(3), pack(4)]
+
+
+def _lose_the_next_outcome(monkeypatch):
+    """Let the replicas get the next attempt, but leave its client in doubt."""
+
+    def send(*arguments):
+        monkeypatch.setattr(update, "send", update_round.send)
+        outcome, phase = yield from update_round.send(*arguments)
+        phase.sent_again = phase.sent
+        return update_round.Outcome(False, outcome.code, b""), phase
+
+    monkeypatch.setattr(update, "send", send)
+
+
+@pytest.mark.pure
+def test_an_update_passes_such_a_horizon_although_replies_are_lost(monkeypatch):
+    stage, actor = _stage_with_a_future_horizon()
+    _lose_the_next_outcome(monkeypatch)
+    assert actor.end(actor.begin(INCREMENT)).result == pack(3)
+    assert stage.other.end(stage.other.begin(INCREMENT)).result == pack(4)
 
 
 def test_such_a_horizon_lets_nothing_run_twice_and_admits_no_later_time():
