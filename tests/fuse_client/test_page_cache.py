@@ -66,6 +66,31 @@ async def test_pages_go_before_the_size_grows_and_no_answer_raises_it_sooner(mou
         assert told == expected
 
 
+@pytest.mark.parametrize("waits_for_the_read", [False, True])
+async def test_emptied_local_contents_get_no_reply_that_the_kernel_would_ignore(
+    mount, monkeypatch, nursery, waits_for_the_read
+):
+    async def send(*_):
+        await trio.sleep(3600 if waits_for_the_read else 0.05)
+
+    one, invalidated = mount(replicated=False), []
+    obj, handle, pages = await reader_of(one)
+    other = mount(replicated=False)
+    await other.io.release(await other.open(obj, os.O_WRONLY | os.O_TRUNC))
+    await pages.fetch(handle)
+    monkeypatch.setattr(to_kernel, "send", send)
+    nursery.start_soon(pages.refresh, handle.file)
+    await trio.testing.wait_all_tasks_blocked()
+    monkeypatch.setattr(one.kernel, "_invalidate", invalidated.append)
+    if waits_for_the_read:
+        with pytest.raises(pyfuse3.FUSEError) as raised:
+            await pages.read(handle, 0, 4096)
+        assert raised.value.errno == errno.ESTALE
+    else:
+        assert await pages.read(handle, 0, 4096) == b""
+        assert (handle.file.may_have_old_pages, invalidated) == (False, [])
+
+
 async def test_a_size_that_is_on_its_way_to_the_kernel_outlasts_a_truncation(mount, monkeypatch):
     """Otherwise the next append would seem to have RWF_NOAPPEND, and leave a hole."""
 
