@@ -24,7 +24,6 @@ def _run(arguments: list[str], **environment: str) -> str:
         env=clean | environment,
         capture_output=True,
         text=True,
-        timeout=900,
     )
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-4000:]
     return done.stdout

@@ -110,11 +110,11 @@ def test_a_server_keeps_its_options_and_needs_no_clients_keys(c, successor, monk
 def test_a_release_that_does_not_start_is_reported_with_the_way_back(c, tmp_path):
     broken = releases.copy(tmp_path / "broken")
     broken.edit("qunfs/server/service.py", "\nclass Service", '\nraise SystemExit("out of order")\nclass Service')
-    THIS.said("up", c)
+    THIS.said("up", c, "--durability", "async")
     words = broken.said("upgrade", c, "--restart", code=1)
     assert "out of order" in words
     assert "you can go back" in words
-    assert words.endswith(" --durability sync\n")
+    assert words.endswith(" --durability async\n")
     THIS.said("up", c)
     assert told(THIS, c)["may_stop"]
 
