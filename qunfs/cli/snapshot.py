@@ -23,10 +23,15 @@ T = TypeVar("T")
 
 app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
 
-Name = Annotated[str, typer.Argument(metavar="SNAPSHOT", help='An id, a label, "latest" or a name in -o snapshot=all.')]
+Name = Annotated[
+    str,
+    typer.Argument(
+        metavar="SNAPSHOT", help='An id, a label, "latest" or a folder name from a mount with -o snapshot=all.'
+    ),
+]
 Before = Annotated[
     str | None,
-    typer.Option(metavar="TIME", help="Only snapshots before this time: '2026-12-24 18:00', 18:00, '2h ago'."),
+    typer.Option(metavar="TIME", help="Ignore snapshots from this time on: '2026-12-24 18:00', 18:00, '2h ago'."),
 ]
 
 

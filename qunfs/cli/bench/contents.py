@@ -25,7 +25,7 @@ def contents(
     durability: DurabilityOption = Durability.SYNC,
     files: FilesOption = 500,
     transactions: Annotated[
-        int, typer.Option(min=10, metavar="N", help="PostMark transactions, and writes per kind in the part 'room'.")
+        int, typer.Option(min=10, metavar="N", help="PostMark transactions, and the appends and pages of 'room'.")
     ] = 1000,
     file_mib: Annotated[
         int, mebibytes_option(min=1, max=1024, metavar="N", help="Size of the large file, which is held in memory.")
@@ -39,7 +39,7 @@ def contents(
             metavar="PROGRAM",
             exists=True,
             dir_okay=False,
-            help="Compare PostMark on local contents with another qunfs; other parts run only if named.",
+            help="Compare PostMark on local contents with this qunfs executable; other parts run only if named.",
         ),
     ] = None,
     repeat: RepeatOption = 5,
