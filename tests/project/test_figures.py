@@ -158,6 +158,16 @@ def test_a_table_has_its_command_and_names_its_commit_only_if_that_differs(tmp_p
     assert re.findall(r"(\S+) times (\w+)", page) == [("3.0", "slower")] * len(NFS_US) + [("2.0", "faster")]
 
 
+def test_each_machine_is_described_once(tmp_path):
+    top = checkout(tmp_path, "machine", "postmark", "postmark")
+    (kept := top / "docs/figures").mkdir()
+    for part, processor in {"work": "aaaa", "nfs": "aaaa", "postmark": "bbbb"}.items():
+        made = document(part, [record(part, files=1, transactions=10)])
+        save(made | {"machine": made["machine"] | {"processor": processor}}, kept / f"{part}.json")
+    assert script("build-figures", "--root", top).returncode == 0
+    assert re.findall("aaaa|bbbb|machine 2", (top / "README.md").read_text()) == ["aaaa", "bbbb", *["machine 2"] * 2]
+
+
 @pytest.mark.long
 def test_the_comparison_with_pbft_states_losses_and_wins_and_has_its_plots(tmp_path):
     runs = [record("counter", 1, 400), record("pbft", 1, 800), record("counter", 5, 300), record("pbft", 5, 100)]

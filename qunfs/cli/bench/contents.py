@@ -25,7 +25,7 @@ def contents(
     durability: DurabilityOption = Durability.SYNC,
     files: FilesOption = 500,
     transactions: Annotated[
-        int, typer.Option(min=10, metavar="N", help="PostMark transactions, and the appends and pages of 'room'.")
+        int, typer.Option(min=10, metavar="N", help="PostMark transactions; with --parts room, writes of each kind.")
     ] = 1000,
     file_mib: Annotated[
         int, mebibytes_option(min=1, max=1024, metavar="N", help="Size of the large file, which is held in memory.")
