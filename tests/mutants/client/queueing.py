@@ -76,13 +76,13 @@ def crowds_are_for_ever() -> None:
 @mutant("a waiter says that it leaves", QUEUE, f"{CROWD}::test_a_cancelled_update_leaves_the_queue")
 def waiters_leave_silently() -> None:
     """A cancelled update uses up its time at the front."""
-    returns(queueing.broadcast, None, inside=Place.leave)
+    returns(queueing.broadcast, None, inside=Place._leave)
 
 
 @mutant("who loses the front leaves everywhere", QUEUE, LOSER)
 def losers_keep_their_places() -> None:
     """Replicas that disagree on the front stay out of step."""
-    returns(Place.leave, None, inside=Place.is_needed)
+    returns(Place._leave, None, inside=Place.is_needed)
 
 
 @mutant("who loses the front takes a later ticket", QUEUE, LOSER)
