@@ -14,7 +14,7 @@ from typing import Final
 from qunfs.protocol.model.classify import proven
 from qunfs.protocol.model.errors import ObjectDamaged
 from qunfs.protocol.model.history import ObjectHistorySet, ReplicaHistory
-from qunfs.protocol.model.in_flight import InFlight
+from qunfs.protocol.model.in_flight import PING_OBJECT, InFlight
 from qunfs.protocol.model.limits import Limits
 from qunfs.protocol.model.messages import Recall, RecallReply
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
@@ -114,6 +114,7 @@ class RemovedObjectReaper:
         before_ns = due_before(limits, wall_ns)
         if self._page:
             if not self._has_enough_replies(now):
+                self._ping(now)
                 return
             self._late = self._others & ~mask_of(list(self._replies))
             self._judge(before_ns)
@@ -152,6 +153,16 @@ class RemovedObjectReaper:
         for server in servers_of(self._others):
             self.in_flight.sent(server, INQUIRIES + self._number, now)
             self.outgoing.append((server, question))
+
+    def _ping(self, now: float) -> None:
+        """Ping the peers whose replies are overdue, or a dropped request would pass for a slow link."""
+        if now < self._asked_at + _REPLY_TIMEOUT_S:
+            return
+        number = INQUIRIES + (self._number + INQUIRIES // 2) % INQUIRIES  # No recent page has this number.
+        for server in servers_of(self._others):
+            if self.in_flight.has(server, INQUIRIES + self._number) and self.in_flight.take_ping(server, now):
+                self.in_flight.sent(server, number, now)
+                self.outgoing.append((server, Recall(0, 1, (PING_OBJECT,)).pack(number)))
 
     def _has_enough_replies(self, now: float) -> bool:
         replied = mask_of(list(self._replies))

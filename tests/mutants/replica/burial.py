@@ -250,3 +250,13 @@ def buried_without_closing() -> None:
 
     wrap(acceptance.prove_elsewhere, lambda real, store, *rest: isinstance(store, Altered) or real(store, *rest))
     wrap(RemovedObjectReaper._close, close)
+
+
+@mutant(
+    "a reaper pings overdue peers",
+    "docs/internals/protocol.md, slow servers and links",
+    "tests/simulation/test_burials.py::test_a_dropped_request_beside_a_stopped_server_does_not_pass_for_a_slow_link",
+)
+def reapers_never_ping() -> None:
+    """Each dropped request stops the reaping for half a minute."""
+    returns(RemovedObjectReaper._ping, None)
