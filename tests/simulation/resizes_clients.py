@@ -36,6 +36,8 @@ class Process:
         self.chance = Random(world.chance.random())
         identity = Identity(index, self.chance.randbytes(16))
         few = 2 * max(world.old.quorums.n, world.new.quorums.n)
+        if not isinstance(self, ResizeClient):  # A tool asks single servers, and each silent one ties up an operation.
+            few = max(few, (servers.quorums.t + 1) * servers.quorums.n)
         buffers = few if self.chance.random() < 0.5 and index not in KEYS else BUFFERS
         self.client = machine(identity, servers.quorums, METHODS, self.chance.random, world.limits, buffers)
         self.up = True

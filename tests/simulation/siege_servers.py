@@ -4,6 +4,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from qunfs.adversary.lies import damaged
 from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory, barrier, method
+from qunfs.protocol.model.in_flight import PING_OBJECT
 from qunfs.protocol.model.messages import Culled, Query, Reply, Shown, Status, ToServer, Update, UpdateReply
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import servers_of
@@ -65,6 +66,8 @@ class Turncoat(Liar):
             self._think()
         if self._is_silent(message):
             return self._withheld(send)
+        if self._objects == ((PING_OBJECT,),):  # There is no history to forge from.
+            return [send]
         number, truth = parse_reply_untrusted(send.payload, self._objects, self.world.quorums.n)
         reply = self._lie(self._lies.shown, truth, message)
         if isinstance(reply, UpdateReply) and isinstance(message, Update):
