@@ -95,8 +95,16 @@ def _all_accepted(before: Sequence[Any], now: Sequence[Any], task: Task) -> bool
     return True
 
 
+def _is_ready(status: dict[str, Any] | None) -> bool:
+    return status is not None and "stage" not in status and not status["unreached"]
+
+
 async def _measure(bench: MeteredService, task: Task) -> Figures:
     """Time the first increment of each counter, and then a second one as the baseline that needs no recovery."""
+    # A restarted replica listens before it serves.  Its start must not count as part of the recovery.
+    with trio.move_on_after(PARTIAL_SECONDS_MAX):
+        while not all(map(_is_ready, await ask_all(bench.core, bench.n))):  # noqa: ASYNC110 - polls other processes
+            await trio.sleep(POLL_S)
     parts = PhasedRun(bench)
     for name in ("first", "again"):
         await parts.measure({"operation": name}, _increments(bench.core, task))
