@@ -15,7 +15,7 @@ def test_processes_dump_their_tasks_and_are_found_after_a_move_but_not_from_a_co
 
     run("qunfs init c -b 0 --contents replicated; qunfs up c --durability async; qunfs mount c /mnt; echo 1 >/mnt/f")
     run("qunfs nfs c --client client-2 >c/log/nfs.log 2>&1 &")
-    eventually(lambda: run("ls c/run").count(".json") == 3)
+    eventually(lambda: run("ls c/run/*.json").count("/mount-") == 2)
     pids = run(r"cat c/run/*.pid; ls c/run | sed -n 's/mount-\(.*\).json/\1/p'").split()
     assert len(pids) == 5
     eventually(lambda: "upkeep runs" in run("cat c/log/upkeep.log"))

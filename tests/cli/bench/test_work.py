@@ -59,9 +59,10 @@ def test_the_delay_applies_to_us_and_a_rival_is_mounted_behind_it(place, other, 
     mount = f'disk=ip -o link >{tmp_path}/links && mount --bind {other} "$MOUNTPOINT"'
     words = (*SMALL, "--delay", "10", "--rival", f"disk={other}", "--rival-mount", mount, "--in", place, "--json", "-")
     apart = ("unshare", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh")
+    words += ("--also", "nodeleg")  # An open under a read lease takes no round trip.
     made = subprocess.run([*apart, *QUNFS, "bench", *words], stdout=subprocess.PIPE, check=True, timeout=300)
-    ours, disk = json.loads(made.stdout)["results"]
-    assert ours["open_round_trips"] >= 1
+    ours, unleased, disk = json.loads(made.stdout)["results"]
+    assert unleased["open_round_trips"] >= 1
     assert ours["share_of_disk"] == pytest.approx(ours["ops_per_s"] / disk["ops_per_s"], rel=0.01)
     assert (disk["delay_ms"], disk["delay_line"], disk["stale_opens"], disk["mount_cpu_s"]) == (10, True, 0, None)
     assert "qunfs-" in (tmp_path / "links").read_text()
