@@ -6,8 +6,11 @@ is what a stopped process keeps.
 """
 
 import json
+import os
+import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -22,6 +25,7 @@ from qunfs.bench.workloads.postmark.postmark import Counts
 from qunfs.cli.status import status
 from qunfs.cluster import Cluster
 from qunfs.host import mounts, processes
+from qunfs.protocol.client.quorum_rpc import SLOW_FOR_S
 from tests.support.clusters import forget_proofs, running
 from tests.support.programs import needs_fuse
 
@@ -97,6 +101,8 @@ def test_postmark_counts_right_and_the_liar_is_named(
         assert result.complaints(expected) == []
         if kind == "wrong-data":
             _leave_one_behind(six, mountpoint)
+        if kind == "silent":
+            _need_the_liar(six, mountpoint)
         trace = LEAVES[kind]
         told = _suspects(six, capsys)
         end = time.monotonic() + PATIENCE_S
@@ -117,6 +123,15 @@ def _leave_one_behind(six: Cluster, mountpoint: Path) -> None:
         (mountpoint / f"missed{number}").mkdir()
     processes.start_and_wait(six, [LEFT_BEHIND], ASYNC)
     time.sleep(2.5)  # until the mount has called it again
+
+
+def _need_the_liar(six: Cluster, mountpoint: Path) -> None:
+    """Pause another replica.  A mount asks a silent one again only if the others do not suffice."""
+    pid = processes.replica_pid(six, LEFT_BEHIND)
+    time.sleep(SLOW_FOR_S)
+    os.kill(pid, signal.SIGSTOP)
+    threading.Timer(3.0, os.kill, (pid, signal.SIGCONT)).start()
+    (mountpoint / "paused").mkdir()
 
 
 def _suspects(six: Cluster, capsys: pytest.CaptureFixture[str]) -> list[dict[str, Any]]:
