@@ -5,7 +5,7 @@ Each measured pass increments every counter only once, because the cost of the f
 
 import sys
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
 
@@ -72,7 +72,10 @@ async def _leave_partial(core: QuClient, task: Task, n: int) -> None:
     Have the parent process stop replicas until less than a quorum runs, and cancel the updates once all running
     replicas have accepted them.
     """
-    await _increment_all(core, task)
+    # A spare replica that missed this increment could not stand in for a slow one, and the repair would need a barrier.
+    async with trio.open_nursery() as nursery:
+        for counter in task.counters:
+            nursery.start_soon(core.update, replace(increment_of(counter), everyone=True))
     before = await ask_all(core, n)
     closed_loop.say({"step": CUT_OFF})
     await trio.to_thread.run_sync(sys.stdin.readline)
