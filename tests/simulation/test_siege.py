@@ -47,7 +47,7 @@ def test_joint_reads_among_slow_messages(malevolent: int) -> None:
 
 def test_a_run_names_all_bounds_that_it_exceeds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("tests.simulation.siege.RECORDS_MAX", 0)
-    monkeypatch.setattr("tests.simulation.siege.wait_max_s", lambda delay_s: 0.0)
+    monkeypatch.setattr("tests.simulation.siege.wait_max_s", lambda delay_s: 0.1)
     said = run(Plan(1, malevolent=0, workload="siege")).violation
     assert said is not None
     assert "histories: " in said
