@@ -105,9 +105,11 @@ def _is_ready(status: dict[str, Any] | None) -> bool:
 async def _measure(bench: MeteredService, task: Task) -> Figures:
     """Time the first increment of each counter, and then a second one as the baseline that needs no recovery."""
     # A restarted replica listens before it serves.  Its start must not count as part of the recovery.
-    with trio.move_on_after(PARTIAL_SECONDS_MAX):
+    with trio.move_on_after(PARTIAL_SECONDS_MAX) as waiting:
         while not all(map(_is_ready, await ask_all(bench.core, bench.n))):  # noqa: ASYNC110 - polls other processes
             await trio.sleep(POLL_S)
+    if waiting.cancelled_caught:
+        raise LocalError(f"the restarted replicas do not serve after {PARTIAL_SECONDS_MAX:.0f} s")
     parts = PhasedRun(bench)
     for name in ("first", "again"):
         await parts.measure({"operation": name}, _increments(bench.core, task))
