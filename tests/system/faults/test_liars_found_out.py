@@ -101,13 +101,13 @@ def test_postmark_counts_right_and_the_liar_is_named(
         assert result.complaints(expected) == []
         if kind == "wrong-data":
             _leave_one_behind(six, mountpoint)
-        if kind == "silent":
-            _need_the_liar(six, mountpoint)
         trace = LEAVES[kind]
         told = _suspects(six, capsys)
         end = time.monotonic() + PATIENCE_S
         while trace is not None and not any(_is(suspect, trace) for suspect in told):
             assert time.monotonic() < end, told
+            if kind == "silent":
+                _need_the_liar(six, mountpoint)
             (mountpoint / f"again{time.monotonic_ns()}").mkdir()
             told = _suspects(six, capsys)
         assert {suspect["server"] for suspect in told if suspect["proof"]} <= {LIAR}
@@ -130,8 +130,9 @@ def _need_the_liar(six: Cluster, mountpoint: Path) -> None:
     pid = processes.replica_pid(six, LEFT_BEHIND)
     time.sleep(SLOW_FOR_S)
     os.kill(pid, signal.SIGSTOP)
-    threading.Timer(3.0, os.kill, (pid, signal.SIGCONT)).start()
-    (mountpoint / "paused").mkdir()
+    (resume := threading.Timer(3.0, os.kill, (pid, signal.SIGCONT))).start()
+    (mountpoint / f"paused{time.monotonic_ns()}").mkdir()
+    resume.join()
 
 
 def _suspects(six: Cluster, capsys: pytest.CaptureFixture[str]) -> list[dict[str, Any]]:
