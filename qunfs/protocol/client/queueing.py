@@ -26,7 +26,7 @@ _FAIR_TRIPS: Final = 3
 _LAST_CALLS_SHARE: Final = 0.5
 """Share of its time at the front for which a client waits for the last b calls of a quorum."""
 _LAST_CALLS_MAX_S: Final = 0.25
-"""That share of the longest time that replicas grant.  A distant client asks for more."""
+"""Maximum wait for the last b calls: half of the longest time at the front that replicas grant."""
 _SURE_SHARE: Final = 0.25
 """Share of its time at the front, from the end of a wait, in which a failure means that a lower ticket has come."""
 _DELAY_MAX_S: Final = 1.0
