@@ -13,6 +13,7 @@ import socket
 import struct
 import sys
 import threading
+import time
 from contextlib import suppress
 from typing import Final
 
@@ -66,12 +67,20 @@ def _reply(caller: int) -> None:
     os.close(caller)
 
 
-def _refuse_requests(device: int, orphaned: threading.Event) -> None:
-    """Once the mount has died, fail its unread requests.  The kernel does not, and a notification may wait for one."""
-    orphaned.wait()
+def _refuse_requests(device: int) -> None:
+    """Fail a dead mount's unread requests until all notifications have finished, since these may wait for one.
+
+    The main thread does this.  Another could be killed during a read when the process exits, and the kernel would then
+    fail that request with EIO instead of reporting that the mount is gone.
+    """
+    os.set_blocking(device, False)
     request = mmap.mmap(-1, _REQUEST_BYTES_MAX)
-    with suppress(OSError):  # Reading fails once the file system is unmounted.
-        while os.readv(device, [request]):
+    while threading.active_count() > 1:
+        try:
+            os.readv(device, [request])
+        except OSError:  # There is no request, or the file system is unmounted.
+            time.sleep(_POLL_S)
+        else:
             write_all(device, OUT_HEADER.pack(OUT_HEADER.size, -errno.ENOTCONN, *_IN_HEADER.unpack_from(request)))
 
 
@@ -80,8 +89,6 @@ def _main(mount: socket.socket, device: int) -> None:
     # Ignore these signals, which a service manager sends to all processes of a service.
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
-    orphaned = threading.Event()
-    threading.Thread(target=_refuse_requests, args=(device, orphaned), daemon=True).start()
     while True:
         notifications, callers, flags, _ = socket.recv_fds(mount, _MESSAGE_BYTES_MAX, 2)
         if not notifications:
@@ -95,7 +102,7 @@ def _main(mount: socket.socket, device: int) -> None:
             pass
         for caller in callers:
             os.close(caller)
-    orphaned.set()
+    _refuse_requests(device)
 
 
 if __name__ == "__main__":
