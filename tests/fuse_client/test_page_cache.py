@@ -207,6 +207,65 @@ async def test_a_lock_on_another_file_also_shows_that_the_kernel_takes_the_small
     assert await pages.read(handle, 0, 4096, 8) == b"x"
 
 
+@pytest.mark.parametrize("request_kind", ["write", "lock or close", "open"])
+async def test_any_request_of_a_thread_shows_that_it_has_taken_the_smaller_size(mount, told, request_kind):
+    one = mount()
+    handle, pages = await shortened_under(mount, one)
+    await answer_getattr(one, pages, handle.file, 7)
+    if request_kind == "write":
+        await pages.write(handle, Write(1, 7, 0, 0, 0, b"x", os.O_RDWR, False), False)
+    elif request_kind == "open":
+        await pages.before_open_reply(handle.file, 7)
+    else:
+        pages.returned(handle.file, 7)
+    await pages.write(handle, Write(1, 8, 0, 0, 0, b"y", os.O_RDWR, False), False)
+    assert await pages.read(handle, 0, 4096, 7) == b"y"
+
+
+@pytest.mark.parametrize(("flags", "fails"), [(os.O_RDWR, False), (os.O_RDWR | os.O_DIRECT, True)])
+async def test_a_write_disturbs_its_own_threads_next_read_only_if_it_may_be_asynchronous(mount, told, flags, fails):
+    one = mount()
+    one.kernel.orders_writes = False
+    handle, pages = await shortened_under(mount, one)
+    await pages.write(handle, Write(1, 7, 0, 0, 0, b"y", flags, False), False)
+    if fails:
+        with pytest.raises(pyfuse3.FUSEError):
+            await pages.read(handle, 0, 4096, 7)
+    assert await pages.read(handle, 0, 4096, 7) == b"y"
+
+
+async def test_threads_that_only_write_and_read_do_not_fail_each_others_reads(mount, told):
+    one = mount()
+    handle, pages = await shortened_under(mount, one)
+    for thread in (8, 9):
+        await pages.write(handle, Write(1, thread, 0, 0, 0, b"y", os.O_RDWR, False), False)
+    assert await pages.read(handle, 0, 4096, 8) == b"y"
+
+
+async def test_a_write_disturbs_its_own_threads_readahead(mount, told, monkeypatch):
+    async def read_beside_a_write(*arguments):
+        await pages.write(handle, Write(1, 7, 0, 0, 0, b"y", os.O_RDWR, False), False)
+        return await read(*arguments)
+
+    one = mount()
+    handle, pages = await shortened_under(mount, one)
+    read = pages.layer.read
+    monkeypatch.setattr(pages.layer, "read", read_beside_a_write)
+    with pytest.raises(pyfuse3.FUSEError):
+        await pages.read(handle, 0, 4096, 7)
+
+
+async def test_an_open_leaves_no_pages_whose_drop_could_disturb_its_read(mount, told):
+    """Otherwise the return of a lock, which drops the pages of all files that may be mapped, could fail the read."""
+    one = mount()
+    handle, pages = await shortened_under(mount, one)
+    await pages.write(handle, Write(1, 8, 0, 0, 0, b"y", os.O_RDWR, False), False)
+    reader = await one.open(handle.file.object, os.O_RDONLY)
+    await pages.before_open_reply(reader.file, 7)
+    await pages.send_mapped(handle.file)
+    assert await pages.read(reader, 0, 4096, 7) == b"y"
+
+
 async def test_two_locks_that_come_together_drop_the_pages_once(mount, nursery, monkeypatch):
     one, told, dropped = mount(), [], trio.Event()
     _, reader, pages = await reader_of(one)

@@ -383,3 +383,16 @@ def test_a_new_descriptor_truncates_to_the_size_that_was_cached_before(full, fla
         os.ftruncate(fd, old)
         assert os.fstat(fd).st_mtime_ns > before
     assert len(full[1].read_bytes()) == old
+
+
+@pytest.mark.parametrize("looks_first", [False, True])
+def test_a_write_can_be_read_back_after_another_mount_has_emptied_the_file(paths, looks_first):
+    """The write leaves a partial page, whose READ the kernel does not repeat."""
+    with opened(paths[0], os.O_RDWR) as fd:
+        assert read(fd) == OLD
+        paths[1].write_bytes(b"")
+        fcntl.flock(fd, fcntl.LOCK_EX)
+        if looks_first:
+            assert os.fstat(fd).st_size == 0
+        os.pwrite(fd, b"x", 0)
+        assert os.pread(fd, 1, 0) == b"x"
