@@ -119,7 +119,8 @@ def scrub(
     """Read every copy of every block, and replace the bad ones.
 
     The scrub also covers snapshots.  It reports servers that lie and files that are lost.  Use --quick to fill a new or
-    emptied server.  An interrupted scrub resumes where it stopped, on any machine.
+    emptied server.  An interrupted scrub resumes where it stopped, on any machine.  Quick scrubs and dry runs always
+    start over.
 
     \b
     Example:
