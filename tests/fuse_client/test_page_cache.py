@@ -242,17 +242,36 @@ async def test_threads_that_only_write_and_read_do_not_fail_each_others_reads(mo
     assert await pages.read(handle, 0, 4096, 8) == b"y"
 
 
-async def test_a_write_disturbs_its_own_threads_readahead(mount, told, monkeypatch):
-    async def read_beside_a_write(*arguments):
+async def test_a_hidden_write_may_be_another_threads(mount, told):
+    one, caller = mount(), thread_of(0, 1)
+    handle, pages = await shortened_under(mount, one, caller)
+    await answer_getattr(one, pages, handle.file, caller)
+    await pages.write(handle, Write(1, 0, 0, 0, 0, b"y", os.O_RDWR, False), False)
+    with pytest.raises(pyfuse3.FUSEError):
+        await pages.read(handle, 0, 4096, caller)
+
+
+@pytest.mark.parametrize("step", ["fetch", "read"])
+async def test_a_write_disturbs_its_own_threads_readahead(mount, told, monkeypatch, step):
+    async def beside_a_write(*arguments):
         await pages.write(handle, Write(1, 7, 0, 0, 0, b"y", os.O_RDWR, False), False)
-        return await read(*arguments)
+        return await original(*arguments)
 
     one = mount()
     handle, pages = await shortened_under(mount, one)
-    read = pages.layer.read
-    monkeypatch.setattr(pages.layer, "read", read_beside_a_write)
+    original = getattr(owner := pages if step == "fetch" else pages.layer, step)
+    monkeypatch.setattr(owner, step, beside_a_write)
+    monkeypatch.setattr(one.kernel, "must_confirm", lambda _: step == "fetch")
     with pytest.raises(pyfuse3.FUSEError):
         await pages.read(handle, 0, 4096, 7)
+
+
+async def test_an_open_does_not_disturb_another_threads_read(mount, told):
+    one = mount()
+    handle, pages = await shortened_under(mount, one)
+    await pages.read(handle, 0, 1, 7)
+    await pages.before_open_reply((await one.open(handle.file.object, os.O_RDONLY)).file, 8)
+    assert await pages.read(handle, 0, 4096, 7) == b"x"
 
 
 async def test_an_open_leaves_no_pages_whose_drop_could_disturb_its_read(mount, told):
