@@ -242,6 +242,16 @@ async def test_threads_that_only_write_and_read_do_not_fail_each_others_reads(mo
     assert await pages.read(handle, 0, 4096, 8) == b"y"
 
 
+@pytest.mark.parametrize(("offset", "size"), [(0, 8192), (1, 4096)], ids=["readahead", "past the end"])
+async def test_a_read_that_may_have_overlapped_an_earlier_write_is_repeated(mount, told, offset, size):
+    one = mount()
+    handle, pages = await shortened_under(mount, one)
+    await pages.write(handle, Write(1, 8, 0, 0, 0, b"y", os.O_RDWR, False), False)
+    with pytest.raises(pyfuse3.FUSEError):
+        await pages.read(handle, offset, size, 9)
+    assert await pages.read(handle, offset, size, 9) == b"y"[offset:]
+
+
 async def test_a_hidden_write_may_be_another_threads(mount, told):
     one, caller = mount(), thread_of(0, 1)
     handle, pages = await shortened_under(mount, one, caller)
@@ -251,8 +261,9 @@ async def test_a_hidden_write_may_be_another_threads(mount, told):
         await pages.read(handle, 0, 4096, caller)
 
 
+@pytest.mark.parametrize("reader", [7, 8], ids=["own readahead", "thread without a record"])
 @pytest.mark.parametrize("step", ["fetch", "read"])
-async def test_a_write_disturbs_its_own_threads_readahead(mount, told, monkeypatch, step):
+async def test_a_write_disturbs_a_read_that_is_waiting(mount, told, monkeypatch, step, reader):
     async def beside_a_write(*arguments):
         await pages.write(handle, Write(1, 7, 0, 0, 0, b"y", os.O_RDWR, False), False)
         return await original(*arguments)
@@ -263,7 +274,7 @@ async def test_a_write_disturbs_its_own_threads_readahead(mount, told, monkeypat
     monkeypatch.setattr(owner, step, beside_a_write)
     monkeypatch.setattr(one.kernel, "must_confirm", lambda _: step == "fetch")
     with pytest.raises(pyfuse3.FUSEError):
-        await pages.read(handle, 0, 4096, 7)
+        await pages.read(handle, 0, 4096, reader)
 
 
 async def test_an_open_does_not_disturb_another_threads_read(mount, told):
