@@ -252,6 +252,26 @@ async def test_a_read_that_may_have_overlapped_an_earlier_write_is_repeated(moun
     assert await pages.read(handle, offset, size, 9) == b"y"[offset:]
 
 
+@pytest.mark.parametrize(("writer", "reader"), [(8, 8), (0, thread_of(0, 1))], ids=["seen", "hidden"])
+async def test_readahead_after_the_threads_own_write_is_not_repeated(mount, told, writer, reader):
+    """A failure would leave pages in the cache, whose reads the kernel does not repeat."""
+    one = mount()
+    handle, pages = await shortened_under(mount, one)
+    await pages.write(handle, Write(1, writer, 0, 0, 0, b"y", os.O_RDWR, False), False)
+    assert await pages.read(handle, 0, 8192, reader) == b"y"
+
+
+async def test_a_write_can_be_read_back_if_that_read_discovers_the_smaller_size(mount, told, monkeypatch):
+    one = mount()
+    obj, _, pages = await reader_of(one)
+    handle = await one.open(obj)
+    one.kernel.answered(obj, 3, one.files.find)
+    await mount().put(obj, b"ab", flags=os.O_WRONLY | os.O_TRUNC)
+    await pages.write(handle, Write(1, 7, 0, 0, 0, b"y", os.O_RDWR, False), False)
+    monkeypatch.setattr(one.kernel, "must_confirm", lambda _: True)
+    assert await pages.read(handle, 0, 4096, 7) == b"yb"
+
+
 async def test_a_hidden_write_may_be_another_threads(mount, told):
     one, caller = mount(), thread_of(0, 1)
     handle, pages = await shortened_under(mount, one, caller)
@@ -274,7 +294,7 @@ async def test_a_write_disturbs_a_read_that_is_waiting(mount, told, monkeypatch,
     monkeypatch.setattr(owner, step, beside_a_write)
     monkeypatch.setattr(one.kernel, "must_confirm", lambda _: step == "fetch")
     with pytest.raises(pyfuse3.FUSEError):
-        await pages.read(handle, 0, 4096, reader)
+        await pages.read(handle, 0, 8192, reader)
 
 
 async def test_an_open_does_not_disturb_another_threads_read(mount, told):
