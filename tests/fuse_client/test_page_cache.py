@@ -269,7 +269,9 @@ async def test_a_write_can_be_read_back_if_that_read_discovers_the_smaller_size(
     await mount().put(obj, b"ab", flags=os.O_WRONLY | os.O_TRUNC)
     await pages.write(handle, Write(1, 7, 0, 0, 0, b"y", os.O_RDWR, False), False)
     monkeypatch.setattr(one.kernel, "must_confirm", lambda _: True)
+    generation = one.kernel.generation
     assert await pages.read(handle, 0, 4096, 7) == b"yb"
+    assert one.kernel.generation == generation  # An invalidation would make the kernel ignore the short reply.
 
 
 async def test_a_hidden_write_may_be_another_threads(mount, told):
@@ -283,7 +285,8 @@ async def test_a_hidden_write_may_be_another_threads(mount, told):
 
 @pytest.mark.parametrize("reader", [7, 8], ids=["own readahead", "thread without a record"])
 @pytest.mark.parametrize("step", ["fetch", "read"])
-async def test_a_write_disturbs_a_read_that_is_waiting(mount, told, monkeypatch, step, reader):
+@pytest.mark.parametrize("size", [4096, 8192])
+async def test_a_write_disturbs_a_read_that_is_waiting(mount, told, monkeypatch, size, step, reader):
     async def beside_a_write(*arguments):
         await pages.write(handle, Write(1, 7, 0, 0, 0, b"y", os.O_RDWR, False), False)
         return await original(*arguments)
@@ -294,7 +297,7 @@ async def test_a_write_disturbs_a_read_that_is_waiting(mount, told, monkeypatch,
     monkeypatch.setattr(owner, step, beside_a_write)
     monkeypatch.setattr(one.kernel, "must_confirm", lambda _: step == "fetch")
     with pytest.raises(pyfuse3.FUSEError):
-        await pages.read(handle, 0, 8192, reader)
+        await pages.read(handle, 0, size, reader)
 
 
 async def test_an_open_does_not_disturb_another_threads_read(mount, told):

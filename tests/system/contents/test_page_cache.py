@@ -396,3 +396,15 @@ def test_a_write_can_be_read_back_after_another_mount_has_emptied_the_file(paths
             assert os.fstat(fd).st_size == 0
         os.pwrite(fd, b"x", 0)
         assert os.pread(fd, 1, 0) == b"x"
+
+
+@pytest.mark.parametrize("size", [50, PAGE, len(OLD)])
+def test_a_write_can_be_read_back_without_a_lock_after_another_mount_has_shortened_the_file(paths, size):
+    """The mount polls no file without cached pages, so the READ is the first to find the smaller size."""
+    with opened(paths[0], os.O_RDWR) as fd:
+        paths[1].write_bytes(OLD.upper())
+        time.sleep(2)  # The poll finds the change, drops the pages and ends.
+        os.truncate(paths[1], 2)
+        time.sleep(1.2)  # The attributes expire.
+        os.pwrite(fd, b"y", 0)
+        assert os.pread(fd, size, 0) == b"yO"
