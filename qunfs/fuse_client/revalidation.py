@@ -52,9 +52,9 @@ class PageCacheRevalidator:
     def _tick(self, nursery: trio.Nursery) -> None:
         now, due = self._now(), dict[int, OpenFile]()
         for file, watch in list(self._kernel.watched.items()):
-            if file.removed or self._is_unchanged_delegation(file):
+            if (file.removed or self._is_unchanged_delegation(file)) and not file.may_have_old_pages:
                 watch.confirmed = now
-            if file.may_have_old_pages or self._has_expired(file, watch, now):
+            if self._has_expired(file, watch, now):
                 self._kernel.unwatch(file)  # The next READ checks the attributes itself.
                 nursery.start_soon(self._while_open, self._pages.refresh, file)
             elif now >= watch.confirmed + _POLL_AFTER * self._timeout_s and file not in self._polling:
@@ -71,6 +71,8 @@ class PageCacheRevalidator:
     def _has_expired(self, file: OpenFile, watch: WatchedFile, now: float) -> bool:
         is_idle = now > watch.used + IDLE_S + file.known.size / _IDLE_BYTES_PER_S
         is_late = now + TICK_S >= watch.confirmed + self._timeout_s
+        if file.may_have_old_pages:  # A drop fails the short reads that it meets, so wait for a pause if there is time.
+            return is_late or now >= watch.used + TICK_S
         return is_idle or (is_late and not self._files.write_back.lease_on(file.object))
 
     async def _poll(self, files: list[OpenFile], nursery: trio.Nursery) -> None:
@@ -100,7 +102,7 @@ class PageCacheRevalidator:
         elif may_have_changed(file, attributes):
             # If a commit holds the file's mutex, the change may be this mount's own, whose reply has not arrived yet.
             return not file.lock.locked()
-        elif watch := self._kernel.watched.get(file):
+        elif (watch := self._kernel.watched.get(file)) and not file.may_have_old_pages:
             self._files.learn(attributes, asked)
             watch.confirmed, watch.lease = max(watch.confirmed, asked), lease
         return False

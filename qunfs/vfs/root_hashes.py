@@ -122,9 +122,7 @@ class RootCommitter:
             with may_give_up():
                 await file.replicated.sending.wait()
         if file.replicated is not None or self._belongs_in_blocks(file, attributes):
-            has_merged = self._rebase(file, ContentsVersion(root, attributes.size), attributes.ctime)
-            if has_merged and before is not None:  # A READ forgets the attributes, since it must not be disturbed.
-                self._kernel.invalidate(obj)
+            self._rebase(file, ContentsVersion(root, attributes.size), attributes.ctime)
         return True
 
     def use_cached(self, file: OpenFile, who: Credentials, attributes: fattr3, asked: float) -> bool:
@@ -153,23 +151,22 @@ class RootCommitter:
             return attributes.store == REPLICATED
         return file.local.fd is None and not self._contents.has(file.object)
 
-    def _rebase(self, file: OpenFile, version: ContentsVersion, ctime: int) -> bool:
-        """Put the uncommitted writes on top of ``version``.  Return whether that merged them with another's commit."""
+    def _rebase(self, file: OpenFile, version: ContentsVersion, ctime: int) -> None:
         state = self.state_of(file)
-        draft, is_merge = state.draft, False
+        draft = state.draft
         if state.root_ctime is not None and (file.removed or ctime < state.root_ctime):
-            return False
+            return
         if version != draft.base:
             draft.rebase(version)
             file.note_misplaced()
-            if is_merge := file.dirty and (draft.has_appends or version != draft.stored):
+            is_merge = draft.has_appends or version != draft.stored
+            if file.dirty and is_merge:
                 file.note_merge(ctime, self._files.now_ns())
         if (inode := self._files.inodes.use(file.object)).paged != version:
             inode.paged = None
         outbox = self._files.write_back.outbox
         state.is_provisional = outbox is not None and outbox.has_appends(file.object)
         state.root_ctime = ctime
-        return is_merge
 
     async def queue(self, file: OpenFile, new: sattr3, who: Credentials) -> bool:
         """Queue a commit without waiting for any server.  Return False, with no effect, if it cannot be queued."""

@@ -274,6 +274,40 @@ async def test_a_write_can_be_read_back_if_that_read_discovers_the_smaller_size(
     assert one.kernel.generation == generation  # An invalidation would make the kernel ignore the short reply.
 
 
+@pytest.mark.parametrize("size", [4096, 12288])
+async def test_only_a_repeated_read_past_the_end_gives_the_kernel_a_size(mount, told, size):
+    """The kernel would take the offset for the size, and ignore the short read that contains the real end."""
+    one = mount()
+    handle, pages = await shortened_under(mount, one)
+    for _ in range(2):
+        with pytest.raises(pyfuse3.FUSEError):
+            await pages.read(handle, 8192, size, 7)
+        assert await pages.read(handle, 4096 + size, 4096, 7) == b""
+        await pages.refresh(handle.file)  # The failed pages are gone, so the next read may be readahead again.
+
+
+async def test_a_read_that_the_mounts_own_truncation_overtakes_does_not_fail(mount, told):
+    one = mount()
+    obj, handle, pages = await reader_of(one)
+    await one.put(obj, b"x", flags=os.O_WRONLY | os.O_TRUNC)
+    assert await pages.read(handle, 4096, 4096, 7) == b""
+
+
+@pytest.mark.parametrize(("flags", "size"), [(os.O_WRONLY, 2), (APPEND, 3)])
+async def test_a_getattr_merges_writes_with_a_smaller_size_and_leaves_the_kernel_undisturbed(mount, told, flags, size):
+    one = mount()
+    obj, reader, pages = await reader_of(one)
+    await one.io.release(reader)
+    handle = await one.open(obj, flags)
+    one.kernel.answered(obj, 3, one.files.find)
+    await mount().put(obj, b"ab", flags=os.O_WRONLY | os.O_TRUNC)
+    await pages.write(handle, Write(1, 7, 0, 0, 3 * (flags == APPEND), b"y", flags, False), False)
+    one.files.learn((await one.service.getattr(ALICE, obj)).obj_attributes, one.files.inodes.now())
+    generation = one.kernel.generation
+    await pages.drop_outdated(handle.file)
+    assert (handle.file.draft.size, handle.file.size, one.kernel.generation) == (size, size, generation)
+
+
 async def test_a_hidden_write_may_be_another_threads(mount, told):
     one, caller = mount(), thread_of(0, 1)
     handle, pages = await shortened_under(mount, one, caller)

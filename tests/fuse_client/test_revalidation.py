@@ -70,6 +70,16 @@ async def test_another_mounts_write_drops_them_within_the_timeout(reader, autoju
     await assert_sees_the_rewrite(reader)
 
 
+async def test_the_drop_waits_for_a_pause_in_the_reads_but_not_beyond_the_timeout(reader, autojump_clock):
+    await rewrite(reader)
+    began = trio.current_time()
+    while not reader.dropped:
+        reader.one.kernel.watch(reader.handle.file)
+        assert trio.current_time() - began <= 1.0
+        await trio.sleep(0.01)
+    assert reader.dropped[0] - began > 0.75
+
+
 async def test_they_expire_while_the_replicas_do_not_reply(reader, autojump_clock, monkeypatch):
     monkeypatch.setattr(reader.one.service, "attributes_of", lambda *_: trio.Event().wait())
     await rewrite(reader)

@@ -6,7 +6,7 @@ import fcntl
 import mmap
 import os
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -398,13 +398,26 @@ def test_a_write_can_be_read_back_after_another_mount_has_emptied_the_file(paths
         assert os.pread(fd, 1, 0) == b"x"
 
 
-@pytest.mark.parametrize("size", [50, PAGE, len(OLD)])
-def test_a_write_can_be_read_back_without_a_lock_after_another_mount_has_shortened_the_file(paths, size):
-    """The mount polls no file without cached pages, so the READ is the first to find the smaller size."""
-    with opened(paths[0], os.O_RDWR) as fd:
-        paths[1].write_bytes(OLD.upper())
+def test_a_write_hides_no_truncation_by_another_mount(tops):
+    """The mount polls no file without cached pages, so the call after the write is the first to find the new size."""
+    checks = [
+        (os.O_RDWR, lambda fd: os.pread(fd, 50, PAGE), b"y" + b"O" * 9),
+        (os.O_RDWR, lambda fd: os.pread(fd, 5 * PAGE, 0), b"O" * PAGE + b"y" + b"O" * 9),
+        (os.O_RDWR, lambda fd: os.pread(fd, 50, 3 * PAGE), b""),
+        (os.O_RDWR, lambda fd: os.lseek(fd, 0, os.SEEK_END), PAGE + 10),
+        (os.O_WRONLY | os.O_APPEND, lambda fd: os.fstat(fd).st_size, PAGE + 11),
+    ] * 3
+    names = [os.urandom(8).hex() for _ in checks]
+    with ExitStack() as stack:
+        fds = []
+        for name, (flags, _, _) in zip(names, checks, strict=True):
+            (tops[1] / name).write_bytes(OLD)
+            fds.append(stack.enter_context(opened(tops[0] / name, flags)))
+            (tops[1] / name).write_bytes(OLD.upper())
         time.sleep(2)  # The poll finds the change, drops the pages and ends.
-        os.truncate(paths[1], 2)
+        for name in names:
+            os.truncate(tops[1] / name, PAGE + 10)
         time.sleep(1.2)  # The attributes expire.
-        os.pwrite(fd, b"y", 0)
-        assert os.pread(fd, size, 0) == b"yO"
+        for fd, (_, look, expected) in zip(fds, checks, strict=True):
+            os.pwrite(fd, b"y", PAGE)
+            assert look(fd) == expected
