@@ -286,6 +286,17 @@ async def test_only_a_repeated_read_past_the_end_gives_the_kernel_a_size(mount, 
         await pages.refresh(handle.file)  # The failed pages are gone, so the next read may be readahead again.
 
 
+async def test_a_partly_written_page_past_the_end_reads_as_empty(mount, told):
+    one = mount()
+    obj, _, pages = await reader_of(one)
+    handle = await one.open(obj)
+    await pages.write(handle, Write(1, 7, 0, 0, 12300, b"y", os.O_RDWR, False), False)
+    await one.io.fsync(handle)
+    await mount().put(obj, b"x", flags=os.O_WRONLY | os.O_TRUNC)
+    await pages.fetch(handle)
+    assert await pages.read(handle, 12288, 4096, 7) == b""
+
+
 async def test_a_read_that_the_mounts_own_truncation_overtakes_does_not_fail(mount, told):
     one = mount()
     obj, handle, pages = await reader_of(one)
