@@ -11,7 +11,7 @@ from qunfs.base.exception_groups import main_error
 from qunfs.blocks import messages
 from qunfs.blocks.client import BlockClient
 from qunfs.blocks.encryption import ContentsCipher
-from qunfs.cluster import Cluster
+from qunfs.cluster import Cluster, load
 from qunfs.driver.client import open_client
 from qunfs.driver.registers import open_registers
 from qunfs.driver.timeouts import ROUND_TRIPS, move_on_if_stalled
@@ -32,7 +32,7 @@ from qunfs.host import disks, mounts, processes
 from qunfs.net.tls import TlsIdentity
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.lease_exemptions import View
-from qunfs.protocol.model.errors import LocalError, MalformedMessage, QunfsError
+from qunfs.protocol.model.errors import LocalError, MalformedMessage, Moved, QunfsError
 from qunfs.protocol.model.in_flight import usual_time
 from qunfs.protocol.model.protocol_numbers import RESIZING
 from qunfs.snapshots.catalog import SKEW_NS, CatalogEntry, SnapshotHeader, parse_head_untrusted
@@ -55,6 +55,13 @@ def collect(cluster: Cluster, client: str | None = None, seconds: float = 0.0, p
 
     Raises LocalError if the machine has no usable keys.
     """
+    try:
+        return _collect_once(cluster, client, seconds, probe)
+    except Moved:  # A resize has switched to the new servers during the queries.
+        return _collect_once(load(cluster.directory), client, seconds, probe)
+
+
+def _collect_once(cluster: Cluster, client: str | None, seconds: float, probe: bool) -> ClusterView:
     if client is None and not cluster.client_directory(cluster.client().name).is_dir():
         for servers in cluster.sets():
             if direct_queries.server_keys(servers) is not None:

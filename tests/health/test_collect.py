@@ -1,11 +1,13 @@
-"""Status asks again only if several servers show that the link is slow."""
+"""When status asks the servers again."""
 
 import pytest
 
 from qunfs import cluster
+from qunfs.cluster.config_updates import set_quota
 from qunfs.health import collect, direct_queries
 from qunfs.health.replicas import ClusterStatus
 from qunfs.health.view import BlockServerStatus, ClusterView
+from qunfs.protocol.model.errors import Moved
 
 
 @pytest.mark.parametrize(("slow", "silent"), [(0, 6), (1, 6), (2, 0)])
@@ -16,3 +18,14 @@ def test_silent_replicas_are_asked_again_if_block_servers_are_slow(tmp_path, mon
     monkeypatch.setattr(direct_queries, "status_as", lambda *_: ClusterStatus(made, [{}] * 6))
     collect._ask_again_if_slow(view, made.client_tls(None), 3.0)
     assert len(view.status.silent()) == silent
+
+
+def test_a_resize_that_ends_meanwhile_starts_the_queries_over_with_the_new_file(tmp_path, monkeypatch):
+    def fill(view, *_):
+        if view.cluster.version == made.version:
+            set_quota(made.directory, made.client().name, 1 << 30)  # Any change of the file will do.
+            raise Moved
+
+    made = cluster.create(tmp_path / "c", b=1, contents="replicated")
+    monkeypatch.setattr(collect, "_fill", fill)
+    assert collect.collect(made).cluster.version == made.version + 1
