@@ -286,6 +286,16 @@ async def test_only_a_repeated_read_past_the_end_gives_the_kernel_a_size(mount, 
         await pages.refresh(handle.file)  # The failed pages are gone, so the next read may be readahead again.
 
 
+async def test_another_thread_may_repeat_a_read_past_the_end(mount, told):
+    """io_uring leaves the repetition to a worker thread."""
+    one = mount()
+    handle, pages = await shortened_under(mount, one)
+    await pages.write(handle, Write(1, 7, 0, 0, 0, b"y", os.O_RDWR, False), False)
+    with pytest.raises(pyfuse3.FUSEError):
+        await pages.read(handle, 8192, 4096, 7)
+    assert await pages.read(handle, 8192, 4096, 8) == b""
+
+
 async def test_a_partly_written_page_past_the_end_reads_as_empty(mount, told):
     one = mount()
     obj, _, pages = await reader_of(one)
