@@ -3,6 +3,7 @@
 import errno
 import os
 import threading
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pyfuse3
@@ -296,15 +297,21 @@ async def test_another_thread_may_repeat_a_read_past_the_end(mount, told):
     assert await pages.read(handle, 8192, 4096, 8) == b""
 
 
-async def test_a_partly_written_page_past_the_end_reads_as_empty(mount, told):
+@pytest.mark.parametrize(
+    ("flags", "offset", "size", "is_partial"),
+    [(os.O_RDWR, 12300, 1, True), (os.O_RDWR, 12288, 4096, False), (APPEND, 3, 12300, False)],
+    ids=["part of a page", "whole page", "direct"],
+)
+async def test_only_a_partly_written_page_past_the_end_reads_as_empty(mount, told, flags, offset, size, is_partial):
     one = mount()
     obj, _, pages = await reader_of(one)
     handle = await one.open(obj)
-    await pages.write(handle, Write(1, 7, 0, 0, 12300, b"y", os.O_RDWR, False), False)
+    await pages.write(handle, Write(1, 7, 0, 0, offset, b"y" * size, flags, False), flags == APPEND)
     await one.io.fsync(handle)
     await mount().put(obj, b"x", flags=os.O_WRONLY | os.O_TRUNC)
     await pages.fetch(handle)
-    assert await pages.read(handle, 12288, 4096, 7) == b""
+    with nullcontext() if is_partial else pytest.raises(pyfuse3.FUSEError):  # Otherwise the read is readahead.
+        assert await pages.read(handle, 12288, 4096, 7) == b""
 
 
 async def test_a_read_that_the_mounts_own_truncation_overtakes_does_not_fail(mount, told):
