@@ -67,7 +67,8 @@ def _collect_past_pause(cluster: Cluster, client: str | None, seconds: float = 0
     view, until = collect(cluster, client, seconds, probe=probe), time.monotonic() + _RESIZE_PAUSE_S
     while view.resize is not None and verdict(view).health is Health.DOWN and time.monotonic() < until:
         time.sleep(_RESIZE_POLL_S)
-        view = collect(cluster, client, seconds, probe=probe)  # The seal may have come in the middle of the last one.
+        # The seal may have come in the middle of the last query, and the resize may have ended since.
+        view = collect(load(cluster.directory), client, seconds, probe=probe)
         if view.resize is not None and view.resize.stage is ResizeStage.COPYING:
             break
     return view

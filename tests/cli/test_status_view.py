@@ -74,6 +74,16 @@ def test_a_short_pause_for_a_resize_is_no_outage(made, monkeypatch, tmp_path):
     assert here("status", made.directory, "--check")[0] == 0
 
 
+def test_the_file_is_read_again_after_the_pause(made, monkeypatch, tmp_path):
+    def collect(loaded, *_, **__):
+        if loaded.resize is not None:
+            return view_of(made)
+        return view_of(resizing.begin(loaded.directory, threshold(0, 0), None), **CASES["RESIZE_PAUSED"])
+
+    monkeypatch.setattr(status_view, "collect", collect)
+    assert here("status", cluster.create(tmp_path / "c", contents="replicated").directory, "--check")[0] == 0
+
+
 def test_a_stopped_cluster_is_one_line(show):
     lines = show(down=ALL, records=PublishedRecords())
     assert (len(lines), codes(lines), commands(lines)) == (1, ["DOWN"], ["qunfs up 'my c'"])
