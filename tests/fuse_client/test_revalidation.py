@@ -80,6 +80,22 @@ async def test_the_drop_waits_for_a_pause_in_the_reads_but_not_beyond_the_timeou
     assert reader.dropped[0] - began > 0.75
 
 
+@pytest.mark.parametrize("state", ["removed", "delegated"])
+async def test_stale_pages_expire_even_if_nobody_else_can_change_the_file(reader, autojump_clock, monkeypatch, state):
+    file = reader.handle.file
+    if state == "removed":
+        file.removed = True
+    else:
+        monkeypatch.setattr(reader.one.files.write_back, "lease_on", lambda _: b"lease")
+    await trio.sleep(2.0)
+    assert not reader.dropped
+    file.note_misplaced()
+    for _ in range(100):
+        reader.one.kernel.watch(file)
+        await trio.sleep(0.01)
+    assert reader.dropped
+
+
 async def test_they_expire_while_the_replicas_do_not_reply(reader, autojump_clock, monkeypatch):
     monkeypatch.setattr(reader.one.service, "attributes_of", lambda *_: trio.Event().wait())
     await rewrite(reader)
