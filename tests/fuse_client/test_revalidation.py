@@ -81,14 +81,19 @@ async def test_the_drop_waits_for_a_pause_in_the_reads_but_not_beyond_the_timeou
 
 
 @pytest.mark.parametrize("state", ["removed", "delegated"])
-async def test_stale_pages_expire_even_if_nobody_else_can_change_the_file(reader, autojump_clock, monkeypatch, state):
+async def test_a_file_that_others_cannot_change_is_not_polled_but_loses_stale_pages(
+    reader, autojump_clock, monkeypatch, state
+):
     file = reader.handle.file
     if state == "removed":
         file.removed = True
     else:
         monkeypatch.setattr(reader.one.files.write_back, "lease_on", lambda _: b"lease")
+    await trio.sleep(1.0)
+    polls, attributes_of = [], reader.one.service.attributes_of
+    monkeypatch.setattr(reader.one.service, "attributes_of", lambda *call: polls.append(call) or attributes_of(*call))
     await trio.sleep(2.0)
-    assert not reader.dropped
+    assert (polls, reader.dropped) == ([], [])
     file.note_misplaced()
     for _ in range(100):
         reader.one.kernel.watch(file)
