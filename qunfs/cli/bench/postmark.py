@@ -151,7 +151,8 @@ def postmark(
                     beside = floor and b == faults[0]
                     records += _through_fuse(b, clusters, rivals, view, given, timeout, nocto, beside, also or [])
         set_level_shares(records)
-        columns = (*COLUMNS[:4], *target_options.share_columns(records), *(() if under else COLUMNS[4:]))
+        details = COLUMNS[4:] if plain is None else COLUMNS[4:6]  # The processes behind a directory are not measured.
+        columns = (*COLUMNS[:4], *target_options.share_columns(records), *(() if under else details))
         out.finish(document("postmark", records), columns, view, plot_to)
 
 
@@ -229,7 +230,7 @@ def _in_directory(directory: Path, view: BenchmarkProgress, given: dict[str, Any
 
     from qunfs.bench.harness.targets import by_stolen_time
     from qunfs.bench.workloads.postmark import mounted
-    from qunfs.host.mounts import filesystem_at
+    from qunfs.host.mounts import filesystem_at, mount_of
 
     given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
     if any((filesystem_at(one) or "").startswith("fuse") for one in (directory.resolve() / "x").parents):
@@ -239,6 +240,8 @@ def _in_directory(directory: Path, view: BenchmarkProgress, given: dict[str, Any
             one = mounted.on_directory(Path(made), Path(made), "directory", **given)
     except OSError as error:
         raise LocalError(f"{directory}: {error.strerror}; name a directory that you can write to") from error
+    mountpoint, kind = mount_of(directory.resolve())  # An unmounted mount point would pass for a very fast qunfs.
+    view.done(f"measured the {kind} file system at {mountpoint}")
     return {**one, "directory": str(directory)}
 
 
