@@ -230,17 +230,18 @@ def _in_directory(directory: Path, view: BenchmarkProgress, given: dict[str, Any
 
     from qunfs.bench.harness.targets import by_stolen_time
     from qunfs.bench.workloads.postmark import mounted
-    from qunfs.host.mounts import filesystem_at, mount_of
+    from qunfs.host.mounts import mount_of
 
     given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
-    if any((filesystem_at(one) or "").startswith("fuse") for one in (directory.resolve() / "x").parents):
+    mountpoint, kind = mount_of(directory.resolve())
+    if kind.startswith("fuse"):
         given["judge"] = by_stolen_time  # The mount and its servers would count as other programs.
     try:
         with tempfile.TemporaryDirectory(prefix="qunfs-postmark-", dir=directory) as made:
             one = mounted.on_directory(Path(made), Path(made), "directory", **given)
     except OSError as error:
         raise LocalError(f"{directory}: {error.strerror}; name a directory that you can write to") from error
-    mountpoint, kind = mount_of(directory.resolve())  # An unmounted mount point would pass for a very fast qunfs.
+    # An unmounted mount point would pass for a very fast qunfs.
     view.done(f"measured the {kind} file system at {mountpoint}")
     return {**one, "directory": str(directory)}
 
