@@ -1,4 +1,4 @@
-"""Check what scripts/setup installs, on a PATH where the installers only record their arguments."""
+"""Check what scripts/setup installs and scripts/test runs, on a PATH where the installers only record their arguments."""
 
 import shutil
 import sys
@@ -20,8 +20,14 @@ STUBS = {
     "bin/id": 'echo "${USER_ID:-0}"',
     **dict.fromkeys(("bin/gcc", "bin/pkg-config", "bin/python3.11", "bin/uname", "scripts/fetch-prometheus"), ""),
     ".venv/bin/python": f"""{RECORD}
+        case "$*" in *tomllib*) exec {sys.executable} "$@";; esac
         case "$*" in *--check) exit 1;; *" ${{FAILS:-nothing}} "*) echo reason; exit 1;; *pip*) echo chatter;; esac""",
 }
+
+
+def stub(path: Path, body: str = "") -> None:
+    path.write_text(f"#!/bin/sh\n{body}\n")
+    path.chmod(0o755)
 
 
 @pytest.fixture
@@ -36,8 +42,7 @@ def checkout(tmp_path: Path) -> Path:
     for name in COPIED:
         shutil.copy(native.ROOT / name, top / name)
     for name, body in STUBS.items():
-        (top / name).write_text(f"#!/bin/sh\n{body}\n")
-        (top / name).chmod(0o755)
+        stub(top / name, body)
     for name in UTILITIES:
         (top / "bin" / name).symlink_to(shutil.which(name))
     (top / ".venv/pyvenv.cfg").write_text(str(top / ".venv"))
@@ -71,6 +76,55 @@ def test_the_quick_tier_compiles_nothing_and_builds_pyfuse3_once(checkout: Path,
     assert (calls.count("--wheel-dir"), calls.count("--no-compile"), calls.count("build-native")) == (1, 1, 0)
     assert "pip" not in set_up(checkout, "--for-demo")[1] + set_up(checkout, "--for-quick-tests")[1]
     assert "build-native --cache\n" in set_up(checkout, "--for-tests")[1]
+
+
+def test_the_quick_tier_installs_only_pytest_unless_the_tools_are_there(checkout: Path) -> None:
+    words = set(set_up(checkout, "--for-quick-tests")[1].split())
+    assert {"hypothesis", "pytest", "pytest-timeout", "pytest-trio", "pytest-xdist"} <= words
+    assert not words & {"check-jsonschema", "import-linter", "kubernetes-validate", "matplotlib", "mypy", "ruff"}
+    assert "scripts/write-version" not in words
+    assert "dev]" in set_up(checkout)[1]
+    (checkout / "constraints.txt").write_text("ruff==99")
+    calls = set_up(checkout, "--for-quick-tests")[1]
+    assert "dev]" in calls
+    assert "build-native" not in calls
+
+
+def run_tests(checkout: Path, arguments: str, *installed: str, code: int = 0) -> tuple[str, list[str]]:
+    """Return the output of scripts/test and the calls that it made.  A ruff outside .venv must not count."""
+    for name in ("bin/ruff", *(f".venv/bin/{name}" for name in ("pytest", *installed))):
+        stub(checkout / name, RECORD)
+    stub(checkout / "scripts/setup", 'echo "setup $*${QUNFS_PURE:+pure}" >>calls')
+    said = run(checkout / "scripts/test", *arguments.split(), code=code, PATH=str(checkout / "bin"))
+    return said, (checkout / "calls").read_text().splitlines()
+
+
+@pytest.mark.parametrize("arguments", ["", "--quick", "-x --repeat 20 --maxfail=2"])
+def test_the_quick_tier_skips_the_checkers_that_are_missing(checkout: Path, arguments: str) -> None:
+    said, (setup, *calls) = run_tests(checkout, arguments, "mypy")
+    assert setup == "setup --for-quick-tests"
+    assert [call.split()[0] for call in calls] == ["mypy", "pytest"]
+    assert said == "test: skipping what is not installed: ruff, lint-imports; ./scripts/setup installs it\n"
+
+
+def test_a_checker_can_fail_the_quick_tier(checkout: Path) -> None:
+    stub(checkout / ".venv/bin/lint-imports", "echo broken; exit 3")
+    assert run_tests(checkout, "", code=3)[0] == "broken\n"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        *((tier, "setup --for-tests") for tier in ("--medium", "--full tests/net", "-x --long")),
+        *((names, "setup pure") for names in ("tests/net", "-k history", "-x -khistory", "-m pure", ".")),
+    ],
+)
+def test_other_tiers_and_named_tests_need_all_checkers(checkout: Path, arguments: str, expected: str) -> None:
+    run_tests(checkout, arguments, "ruff", "mypy", code=127)
+    (checkout / "calls").unlink()
+    _, (setup, *calls) = run_tests(checkout, arguments, "lint-imports")
+    assert setup == expected
+    assert [call.split()[0] for call in calls] == ["ruff", "ruff", "mypy", "lint-imports", "lint-imports", "pytest"]
 
 
 def test_pure_skips_the_compilation(checkout: Path) -> None:
