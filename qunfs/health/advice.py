@@ -60,7 +60,10 @@ def _other_remedy(view: ClusterView, one: Problem) -> str:
             how = dump if is_deleted else _SALVAGE.format(where)
             return f"no other server can rebuild it; save the names for a new cluster: {how}"
         if first := _before_rebuilding(view, one.server, one.remedy):
-            wait = f"its rebuild must wait for {first}"
+            wait, replacement = f"its rebuild must wait for {first}", f"qunfs server replace {where} {one.server}"
+            is_liar = one.code is Code.SERVER_LIES and one.server not in view.missing_disks
+            if is_liar and not _before_rebuilding(view, one.server, replacement):  # It may be refusing its peers.
+                return f"{wait}; if it may have been broken into: {replacement}"
             return f"do not restart it; {wait}" + f"; save the names now: {dump}" * has_quorum if is_deleted else wait
     if one.server is not None and one.remedy.endswith(f"qunfs up {where}"):
         return _instead_of_up(view, one.server, where)

@@ -53,9 +53,17 @@ def obstacles(view: ClusterView, action: Action, server: int | None = None) -> l
     # A rebuild keeps the blocks, and a scrub cannot reach them until this replica runs.
     if action is Action.REBUILD and server in view.unreadable:
         others = [one for one in others if one.code is not Code.BLOCKS_LOST]
+    # A server that stays needs its links.  One that is replaced must not be able to prevent that by refusing its peers.
+    if action is Action.REPLACE:
+        others = [one for one in others if not _is_only_link_to(server, one)]
     if action is Action.RESIZE or len({one.server for one in others} - {None}) >= view.cluster.t:
         return others
     return [one for one in others if one.server is None]
+
+
+def _is_only_link_to(server: int | None, problem: Problem) -> bool:
+    """Return whether a problem is a broken link to this server, and to no other."""
+    return problem.peers == (server,)
 
 
 def _first_to_rebuild(view: ClusterView) -> int | None:

@@ -87,6 +87,15 @@ def test_only_the_server_with_the_least_to_lose_may_give_up_its_data(made, actio
         assert [server for server in range(made.n) if not obstacles(view, action, server)] == allowed
 
 
+@pytest.mark.parametrize("advise", [advised, causes])
+@pytest.mark.parametrize(("unreached", "commands"), [([0], ["server replace"]), ([0, 2], [])])
+def test_a_liar_that_refuses_its_peers_is_replaced_and_not_rebuilt(made, advise, unreached, commands):
+    report = {"unreached": [(server, "timed out") for server in unreached]}
+    view = view_of(made, {1: report}, proofs=[{"server": 0, "proof": True}])
+    (remedy,) = [one.remedy for one in advise(view) if one.code is Code.SERVER_LIES]
+    assert re.findall(r"qunfs (rebuild|server replace) (?!--help)", remedy) == commands
+
+
 @pytest.mark.parametrize("fault", ["deleted", "damaged", "unreadable"])
 def test_the_only_server_is_dumped_and_not_rebuilt(tmp_path, fault):
     view = view_with(cluster.create(tmp_path / "c", b=0, clients=1), {0: fault})

@@ -133,12 +133,23 @@ def test_servers_with_deleted_files_are_rebuilt_one_at_a_time(made):
     assert codes(obstacles(view, Action.REBUILD, 1)) == ["REPLICA_REBUILDING"]
 
 
-def test_links_to_a_server_block_its_replacement_unless_it_is_dead(made):
-    view = view_of(made, everywhere(unreached=[(0, "timed out")]) | {0: {"unreached": [(1, "timed out")]}})
-    assert obstacles(view, Action.REPLACE, 0)
+@pytest.mark.parametrize("peers", [(2,), (1, 2), (1, 2, 3, 4, 5)], ids=len)
+@pytest.mark.parametrize("own", [(), (1,), (1, 2, 3, 4, 5)], ids=len)
+def test_links_to_a_server_do_not_block_its_replacement(made, peers, own):
+    reports = {peer: {"unreached": [(0, "timed out")]} for peer in peers}
+    view = view_of(made, reports | {0: {"unreached": [(peer, "timed out") for peer in own]}})
+    assert not obstacles(view, Action.REPLACE, 0)
     assert obstacles(view, Action.REPLACE, 1)
-    assert not obstacles(view_of(made, everywhere(unreached=[(0, "timed out")]) | {0: None}), Action.REPLACE, 0)
-    assert all(obstacles(view, action, 0) for action in (Action.STOP, Action.REBUILD)), "it could not come back"
+    assert not obstacles(view_of(made, reports | {0: None}), Action.REPLACE, 0)
+    staying = (Action.STOP, Action.ROTATE, Action.REBUILD)
+    assert all(obstacles(view, action, 0) for action in staying), "it could not come back"
+
+
+@pytest.mark.parametrize("cause", ["timed out", "Connection refused"])
+def test_a_link_between_two_other_servers_blocks_a_replacement(made, cause):
+    reports = everywhere(unreached=[(0, "timed out")]) | {1: {"unreached": [(0, "timed out"), (2, cause)]}}
+    found = obstacles(view_of(made, reports), Action.REPLACE, 0)
+    assert [(one.code, one.server) for one in found] == [(Code.LINK_BROKEN, 1)]
 
 
 @pytest.mark.full

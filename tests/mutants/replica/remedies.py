@@ -8,6 +8,7 @@ from tests.mutants.patching import returns
 
 RULE = "docs/reference/troubleshooting.md, when a command refuses"
 PAIRS = "tests/health/test_advice.py::test_two_faults_always_have_a_remedy_that_is_accepted"
+LINKS = "tests/health/test_problems.py"
 COMMANDS = "tests/admin/test_rebuild.py"
 
 
@@ -21,6 +22,14 @@ def advice_is_not_checked() -> None:
 def faulty_servers_wait_for_each_other() -> None:
     """Two faults leave no remedy."""
     returns(stop_safety._first_to_rebuild, None)
+
+
+@mutant(
+    "a server cannot prevent its replacement", RULE, f"{LINKS}::test_links_to_a_server_do_not_block_its_replacement"
+)
+def links_to_the_old_server_count() -> None:
+    """An intruder keeps a server in the cluster by refusing its peers."""
+    returns(stop_safety._is_only_link_to, False)
 
 
 @mutant("force does not empty one server too many", RULE, f"{COMMANDS}::test_force_is_refused_beside_a_rebuild")
