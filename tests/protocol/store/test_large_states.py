@@ -78,6 +78,14 @@ class BuildingMachine(StoreMachine):
             self.follow(obj)
             assert lt in model.held
 
+    @rule(obj=objects, redo=differences, time=st.integers(1, 12))
+    def build_whole(self, obj: int, redo: dict[bytes, bytes | None], time: int) -> None:
+        """Begin, fill and finish a build.  Single steps hardly ever finish one that has rows."""
+        self.begin(obj, redo, time)
+        others = len(self.buildings) - 1
+        while len(self.buildings) > others:
+            self.go_on(others, keep=True)
+
     @rule()
     def nothing_is_left_over(self) -> None:
         for building in self.buildings:
