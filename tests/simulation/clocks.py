@@ -35,8 +35,15 @@ class ClocksWorld(OutagesWorld):
         for directory in near:
             if not self.oracles.is_dead(directory):
                 self._require_writable(directory)
+        if self.plan.mode == "liveness":
+            self._isolate()
         self._conclude()
         self._sum_up()
+
+    def _isolate(self) -> None:
+        """Leave t servers faulty.  Each mount in turn must then get its updates done, with the right mtime."""
+        self._stop_servers()
+        self._require_writable(self._prepare(self.chance.choice(self.clients))[0])
 
     def _set_clocks(self, ahead_s: float) -> None:
         self.trace(f"all clocks are {ahead_s:.0f} s ahead")
