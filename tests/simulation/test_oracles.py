@@ -26,7 +26,7 @@ from qunfs.protocol.model.messages import Adopt, pack_update, pack_update_body
 from qunfs.protocol.model.quorum import threshold
 from tests.simulation.justified import Justification
 from tests.simulation.oracles import Oracles, Violation
-from tests.simulation.watched import HistoryChanged, VersionAdded
+from tests.simulation.watched import HistoryChanged, TakenOver, VersionAdded
 
 Q = threshold(1)
 LIAR = 5
@@ -124,6 +124,18 @@ def _half_gone(told: Told) -> None:
     told.oracles.committed(0, [told.change(0, ZERO, BARRIER, CARRIED)])
 
 
+def _repair_beside_a_rival(told: Told, acceptors: range) -> None:
+    """Have server 0 keep JOINT on B, and repair A with a rival whose timestamp is lower."""
+    told.oracles.committed(0, [told.change(0, ZERO, JOINT), told.change(0, ZERO, JOINT, obj=B)])
+    told.oracles.damaged(0, A)
+    told.accept(acceptors, ZERO, ONE)
+    told.oracles.committed(0, [TakenOver(A, ReplicaHistory((ZERO, ONE)))])
+
+
+def _repaired_before_it_has_lost(told: Told) -> None:
+    _repair_beside_a_rival(told, range(1, 4))
+
+
 def _not_pruned(told: Told) -> None:
     told.accept(range(5), ZERO, ONE)
     told.commit(0, ZERO, ONE, TWO)
@@ -170,6 +182,7 @@ def _version_changed(told: Told) -> None:
         (_skipped_and_established, "though a benign server has skipped it"),
         (_skipped_for_nothing, "skipped something"),
         (_half_gone, "and not on"),
+        (_repaired_before_it_has_lost, "atomicity"),
         (_base_of_one, "as the base of 7 and not of 8"),
         (_not_pruned, "kept what is below"),
         (_other_answer, "other answer"),
@@ -182,6 +195,11 @@ def test_what_benign_servers_must_not_do(deed: Callable[[Told], None], why: str)
     _sound(Told())
     with pytest.raises(Violation, match=why):
         deed(Told())
+
+
+def test_a_repair_may_leave_out_a_record_that_has_lost() -> None:
+    assert ONE.lt < JOINT.lt
+    _repair_beside_a_rival(Told(), range(1, 5))
 
 
 # ---- what is accepted on the word of a request
