@@ -10,6 +10,7 @@ from typer._click.exceptions import UsageError
 from typer.core import TyperGroup
 
 import qunfs
+from qunfs import native
 from qunfs.cli.output import typed_paths
 
 if TYPE_CHECKING:
@@ -76,6 +77,7 @@ def _version(wanted: bool) -> None:
 
         # Write everything at once, in case the reader closes the pipe after the first line.
         lines = [f"qunfs {qunfs.__version__}", *(f"{what} format: {mark}" for what, mark in formats().items())]
+        lines.append(f"code: {'compiled' if native.active() else 'pure Python'}")
         sys.stdout.write("\n".join(lines) + "\n")
         raise typer.Exit
 

@@ -129,13 +129,21 @@ def test_an_sdist_keeps_it_even_from_a_checkout_of_another_user(checkout: Path, 
 
 
 def test_the_program_tells_version_and_formats() -> None:
-    first, *others = run(Path(sys.executable).with_name("qunfs"), "--version").splitlines()
+    first, *others, _ = run(Path(sys.executable).with_name("qunfs"), "--version").splitlines()
     assert first == f"qunfs {qunfs.__version__}"
     formats = dict(line.split(" format: ") for line in others)
     assert {"wire", "replica data", "dump"} <= set(formats)
     table = (native.ROOT / "docs/reference/formats.md").read_text()
     marks = [mark.partition(" (")[0] for mark in formats.values() if mark.startswith("qunfs")]
     assert [mark for mark in marks if f"`{mark}`" not in table] == []
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("pure", ["", "1"])
+def test_the_last_line_tells_whether_the_code_is_compiled(pure: str) -> None:
+    is_compiled = (native.BUILDS / native.digest()).is_dir() and not pure
+    said = run(Path(sys.executable).with_name("qunfs"), "--version", QUNFS_PURE=pure)
+    assert said.endswith("\ncode: compiled\n" if is_compiled else "\ncode: pure Python\n")
 
 
 def test_no_other_pyfuse3_is_allowed_than_the_tested_one() -> None:
