@@ -1,4 +1,4 @@
-"""Check what scripts/setup installs and scripts/test runs, on a PATH where the installers only record their arguments."""
+"""Check scripts/setup and scripts/test, on a PATH where the installers and checkers only record their arguments."""
 
 import shutil
 import sys
@@ -36,7 +36,9 @@ def checkout(tmp_path: Path) -> Path:
     shutil.copytree(native.ROOT / "scripts", top / "scripts")
     script = top / "scripts/setup"
     text = script.read_text().replace("/usr/bin/python3.11 ", "")
-    script.write_text(text.replace("/etc/ssl/certs/ca-certificates.crt", "."))  # keep this machine's state out
+    text = text.replace("/etc/ssl/certs/ca-certificates.crt", "certificates").replace(":/usr/sbin", "")
+    script.write_text(text)  # keep this machine's state out
+    (top / "certificates").touch()
     for name in (*COPIED, *STUBS):
         (top / name).parent.mkdir(parents=True, exist_ok=True)
     for name in COPIED:
@@ -163,3 +165,82 @@ def test_a_user_without_sudo_needs_only_the_build_packages(checkout: Path) -> No
     assert "the full tier needs" in set_up(checkout, "--for-tests", code=1, USER_ID="1000")[0]
     (checkout / "bin/gcc").unlink()
     assert set_up(checkout, code=1, USER_ID="1000")[0].endswith("run this again: gcc libc6-dev\n")
+
+
+def test_certificates_are_wanted_only_from_apt_and_never_demanded(checkout: Path) -> None:
+    (checkout / "certificates").unlink()
+    assert " ca-certificates " in set_up(checkout)[1]
+    (checkout / "bin/apt-get").unlink()
+    assert "certificates" not in set_up(checkout)[0]
+
+
+@pytest.mark.parametrize(
+    ("program", "body", "named"),
+    [
+        ("gcc", None, "the C compiler gcc"),
+        ("pkg-config", None, "pkg-config"),
+        ("pkg-config", "exit 1", "libfuse 3's headers"),
+        ("python3.11", "exit 1", "Python 3.11 or later (PYTHON can name it)"),
+        ("python3.11", 'case "$*" in *Python.h*) exit 1;; esac', "the headers of {}"),
+        ("python3.11", 'case "$*" in *ensurepip*) exit 1;; esac', "the modules venv and ensurepip of {}"),
+    ],
+    ids=["compiler", "pkg-config", "libfuse", "python", "headers", "venv"],
+)
+def test_without_apt_what_is_missing_is_named(checkout: Path, program: str, body: str | None, named: str) -> None:
+    path = checkout / "bin" / program
+    (checkout / "bin/apt-get").unlink()
+    stub(path, body) if body else path.unlink()
+    assert set_up(checkout, code=1)[0].endswith(f"run this again: {named.format(path)}\n")
+
+
+def test_without_apt_only_programs_are_asked_for(checkout: Path) -> None:
+    (checkout / "bin/apt-get").unlink()
+    (checkout / "bin/gcc").rename(checkout / "bin/clang")
+    assert "not found: fusermount3, PostMark (see docs/start/install.md)\n" in set_up(checkout, CC="clang -O1")[0]
+    said, _ = set_up(checkout, "--for-tests", code=1, CC="clang")
+    programs = said.splitlines()[-2].split(", ")[2:]
+    assert {"setfacl", "nfs-cp"} <= set(programs)
+    for name in ("fusermount3", "postmark", *programs):
+        stub(checkout / "bin" / name)
+    assert "without apt, the tests that need Prometheus" in set_up(checkout, "--for-tests", CC="clang")[0]
+
+
+def test_an_unavailable_package_does_not_hold_back_the_others(checkout: Path) -> None:
+    (checkout / "bin/gcc").rename(checkout / "gcc")
+    (checkout / "bin/cp").symlink_to(shutil.which("cp"))
+    stub(checkout / "bin/apt-get", f'case "$*" in *postmark*) exit 100;; *gcc*) cp gcc bin;; esac; {RECORD}')
+    said, calls = set_up(checkout, "--for-demo")
+    assert "going on anyway" in said
+    assert "recommends fuse3\n" in calls
+    assert "--editable" in calls
+
+
+def test_apt_installs_the_systems_own_python_unless_that_is_too_old(checkout: Path) -> None:
+    (checkout / "bin/python3.11").unlink()
+    assert "recommends python3 python3-venv python3-dev " in set_up(checkout, code=1)[1]
+    stub(checkout / "bin/python3", "exit 1")
+    assert "recommends python3.11 python3.11-venv python3.11-dev " in set_up(checkout, code=1)[1]
+
+
+def add_python(checkout: Path, name: str) -> None:
+    """Add an interpreter that can make the stand-in of a virtual environment."""
+    shutil.copytree(checkout / ".venv", checkout / "fresh")
+    stub(checkout / name, f'[ "$2" != venv ] || {shutil.which("cp")} -r fresh .venv')
+
+
+@pytest.mark.parametrize("name", ["python3.12", "python3.15"])
+def test_a_newer_python_is_found_beside_an_old_one(checkout: Path, name: str) -> None:
+    add_python(checkout, f"bin/{name}")
+    shutil.rmtree(checkout / ".venv")
+    (checkout / "bin/python3.11").unlink()
+    stub(checkout / "bin/python3", "exit 1")
+    assert f"creating .venv with {checkout}/bin/{name}\n" in set_up(checkout)[0]
+
+
+def test_the_python_that_was_named_replaces_the_environment_and_stays(checkout: Path) -> None:
+    add_python(checkout, "mine")
+    set_up(checkout)
+    assert f"creating .venv with {checkout}/mine\n" in set_up(checkout, PYTHON=str(checkout / "mine"))[0]
+    assert "pip" not in set_up(checkout)[1]
+    said, calls = set_up(checkout, code=1, PYTHON="absent")
+    assert (said, calls) == ("setup: PYTHON=absent is not Python 3.11 or later; name another, or unset it\n", "")
