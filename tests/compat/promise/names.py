@@ -23,7 +23,7 @@ def defined(tree):
     """By module, the public names that it defines."""
     found = {}
     for file in sorted(file for package in PACKAGES for file in (tree / package).rglob("*.py")):
-        if file.name != "__main__.py":
+        if file.name == "__init__.py" or not file.name.startswith("_"):
             module = ".".join(file.relative_to(tree).with_suffix("").parts).removesuffix(".__init__")
             names = {name for statement in ast.parse(file.read_text()).body for name in _bound_by(statement)}
             if "__all__" in names and not is_package(module):

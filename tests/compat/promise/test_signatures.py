@@ -13,7 +13,7 @@ each_release = pytest.mark.parametrize("release", RELEASES)
 
 
 def test_every_release_is_recorded() -> None:
-    assert {"4934f9b", "51d6617", "7074c879", "9489ef97", "734cec41", "d9d83a0e"} <= set(RELEASES)
+    assert {"4934f9b", "51d6617", "7074c879", "9489ef97", "734cec41", "d9d83a0e", "6f848d41"} <= set(RELEASES)
 
 
 @pytest.mark.pure

@@ -25,6 +25,10 @@ From d9d83a0e on, the local cluster has a proof against the server ``liar``, in 
 register.  In the replicated one, gc has charged ann for a block that another client wrote, as ``clients`` shows, and
 the registers have the progress of an interrupted scrub.
 
+From 6f848d41 on, ``interrupted`` is a third cluster, which has loaded the replicated one's dump without its blocks.
+Its servers last ran with ``OPTIONS``.  Server 1 was stopped during the repair of one object, and the data of server 3
+was a mount point.
+
 The archive of 51d6617 has no chain in flight, nothing of a second client, and no small writes to large files.
 """
 
@@ -45,7 +49,10 @@ import venv
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import lmdb
+
 from qunfs import cluster
+from qunfs.host import processes
 from tests.compat.released.looking import behind, nfs_server, tree
 from tests.support.programs import eventually, stopped
 from tests.support.rfc1813 import FILE_SYNC, GUARDED
@@ -53,6 +60,7 @@ from tests.support.rfc1813 import FILE_SYNC, GUARDED
 HERE = Path(__file__).parent
 BLOCK = 256 << 10
 REGISTERS = {"local": ["u_dissemination", "u_masking"], "replicated": ["u_dissemination"]}
+OPTIONS = ("--durability", "async", "--listen", "127.0.0.1")
 WRITE_REGISTERS = """
 import sys, trio
 from qunfs import cluster
@@ -116,6 +124,7 @@ class Release:
         self.can_resize = (source / "qunfs/resize").is_dir()
         self.can_share = (source / "qunfs/cluster/cards.py").exists()
         self.keeps_proofs = (source / "qunfs/health/proofs.py").exists()
+        self.repairs = (source / "qunfs/protocol/replica/sibling_records.py").exists()
         self.lingering = f"tests.{next(source.glob('tests/*/lingering.py')).parent.name}.lingering"
         self.python = place / "env/bin/python"
         self.qunfs = (self.python, "-m", "qunfs.cli.main")
@@ -420,13 +429,42 @@ def make(release, kind, place, point):
         seen["unsent"] = crash(release, directory, point, kind)
     finally:
         release("down", directory)
-    proofs = {path: path.read_bytes() for path in directory.glob("run/proof-*.json")}
+    tidy(directory, "proof-*.json")
+    (place / "seen.json").write_text(json.dumps(seen, indent=1))
+
+
+def make_interrupted(release, directory, source):
+    """Load the dump of the folder ``source`` into a new cluster, and stop that during a repair."""
+    release("init", directory, "-b", "0", "-t", "1", "--clients", "1")
+    release("contents", "enable", directory, "--key", source / "cluster/clients/client-1/contents.key")
+    made = cluster.load(directory)
+    (disk := made.data_directory(3)).mkdir(exist_ok=True)
+    subprocess.run(["mount", "--bind", disk, disk], check=True)
+    try:
+        release("up", directory)
+        release("load", source / "dump", directory)
+        release("compact", directory)
+        release("down", directory)
+        with lmdb.open(str(made.data_directory(1)), map_size=1 << 32) as database, database.begin(write=True) as rows:
+            key, value = [row for row in rows.cursor() if row[0][:1] == b"q"][-1]
+            rows.put(key, bytes([value[0] | 6]) + value[1:])
+        release("up", directory, *OPTIONS)
+        processes.stop(made, [3])  # Two peers let a repair begin, but it needs three to end.
+        subprocess.run([*release.qunfs, "fsck", directory, "--wait", "3"], check=False, **release.how)  # It reads all.
+    finally:
+        release("down", directory)
+        subprocess.run(["umount", disk], check=True)
+    tidy(directory, "options-*.json")
+
+
+def tidy(directory, pattern):
+    """Remove the logs, and the files in ./run that do not match a pattern."""
+    kept = {path: path.read_bytes() for path in directory.glob(f"run/{pattern}")}
     for name in ("log", "run"):
         shutil.rmtree(directory / name)
-    for path, proof in proofs.items():
+    for path, data in kept.items():
         path.parent.mkdir(exist_ok=True)
-        path.write_bytes(proof)
-    (place / "seen.json").write_text(json.dumps(seen, indent=1))
+        path.write_bytes(data)
 
 
 def main(commit):
@@ -437,9 +475,11 @@ def main(commit):
             (top / name).mkdir()
         for kind in REGISTERS:
             make(release, kind, top / "made" / kind, top / "mount")
+        if release.repairs:
+            make_interrupted(release, top / "made/interrupted", top / "made/replicated")
         subprocess.run(["cp", "-a", "--sparse=always", "made", "sparse"], cwd=top, check=True)  # most is reserved room
-        target = HERE / f"clusters-{commit}.tar.xz"
-        subprocess.run(["tar", "--format=posix", "-cSJf", target, *REGISTERS], cwd=top / "sparse", check=True)
+        target, folders = HERE / f"clusters-{commit}.tar.xz", sorted(os.listdir(top / "sparse"))
+        subprocess.run(["tar", "--format=posix", "-cSJf", target, *folders], cwd=top / "sparse", check=True)
 
 
 if __name__ == "__main__":

@@ -24,5 +24,10 @@ def protocol_14(tmp_path_factory):
 
 
 @pytest.fixture(scope="session")
+def protocol_15(tmp_path_factory):
+    return releases.protocol_15(tmp_path_factory.mktemp("protocol-15"))
+
+
+@pytest.fixture(scope="session")
 def successor(tmp_path_factory):
     return releases.successor(tmp_path_factory.mktemp("successor"))

@@ -25,6 +25,8 @@ PROTOCOL_13 = Path(__file__).with_name("protocol-13.tar.xz")
 """The source of release 9489ef97."""
 PROTOCOL_14 = Path(__file__).with_name("protocol-14.tar.xz")
 """The source of release 734cec41."""
+PROTOCOL_15 = Path(__file__).with_name("protocol-15.tar.xz")
+"""The source of release d9d83a0e."""
 SAME_BYTES = Path(__file__).with_name("same_bytes.txt")
 NUMBERS = "qunfs/protocol/model/protocol_numbers.py"
 _NUMBER = re.compile(r"^PROTOCOL: Final = (\d+)$", re.MULTILINE)
@@ -68,7 +70,7 @@ THIS = Release(ROOT)
 
 
 def previous(folder):
-    return _unpacked(ARCHIVE, folder, "0.0.4+previous")
+    return _unpacked(ARCHIVE, folder, "0.0.5+previous")
 
 
 def protocol_12(folder):
@@ -81,6 +83,10 @@ def protocol_13(folder):
 
 def protocol_14(folder):
     return _unpacked(PROTOCOL_14, folder, "0.0.3+protocol14")
+
+
+def protocol_15(folder):
+    return _unpacked(PROTOCOL_15, folder, "0.0.4+protocol15")
 
 
 def copy(folder, name="99.0+copy"):

@@ -55,9 +55,10 @@ def test_options_that_do_not_go_together_are_wrong_usage(tmp_path, words):
         ("protocol_12", ""),
         ("protocol_13", ""),
         ("protocol_14", ""),
+        ("protocol_15", ""),
         ("previous", ""),
     ],
-    ids=["12", "none", "13", "14", "previous"],
+    ids=["12", "none", "13", "14", "15", "previous"],
 )
 def test_a_cluster_with_an_older_protocol_starts_and_finishes_its_upgrade(request, tmp_path, release, line):
     c, old = tmp_path / "c", request.getfixturevalue(release)

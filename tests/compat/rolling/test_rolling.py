@@ -10,7 +10,7 @@ from functools import partial
 
 import pytest
 
-from qunfs.protocol.model.protocol_numbers import FIRST, HEARTBEATS, OLDEST, READ_LEASES, RESIZING
+from qunfs.protocol.model.protocol_numbers import FIRST, HEARTBEATS, OLDEST, QUEUES, READ_LEASES, RESIZING
 from qunfs.protocol.replica.read_leases import QUIET_S
 from tests.compat.rolling import load
 from tests.compat.rolling.releases import THIS
@@ -42,6 +42,11 @@ def test_from_protocol_13_to_this_release(protocol_13, tmp_path):
 @pytest.mark.skipif(OLDEST > HEARTBEATS, reason="this release does not run beside programs of protocol 14")
 def test_from_protocol_14_to_this_release(protocol_14, tmp_path):
     roll(protocol_14, THIS, tmp_path, resizes=True, contends=True)
+
+
+@pytest.mark.skipif(OLDEST > QUEUES, reason="this release does not run beside programs of protocol 15")
+def test_from_protocol_15_to_this_release(protocol_15, tmp_path):
+    roll(protocol_15, THIS, tmp_path, resizes=True, contends=True)
 
 
 def test_from_this_release_to_one_with_the_next_protocol(successor, tmp_path):
