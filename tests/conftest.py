@@ -30,6 +30,7 @@ from tests.support.tiers import (
     TIMEOUTS_S,
     Tier,
     has_no_quick_test,
+    listed_from_s,
     tier_of,
 )
 from tests.support.waiting_clock import WaitingClock
@@ -79,7 +80,7 @@ def pytest_configure(config: pytest.Config) -> None:
     for name in MARKS:
         config.addinivalue_line("markers", f"{name}(cases=None): first runs in the {name} tier")
     if config.option.tier in (FULL, LONG) and not _names_tests(config):
-        config.pluginmanager.register(durations.Stopwatch())
+        config.pluginmanager.register(durations.Stopwatch(listed_from_s))
     if worker := os.environ.get("PYTEST_XDIST_WORKER"):
         os.environ["QUNFS_PORTS"] = ports_of(int(worker[2:]), int(os.environ["PYTEST_XDIST_WORKER_COUNT"]))
     settings.register_profile("qunfs", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize=True)

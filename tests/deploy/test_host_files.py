@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 import typer
-import yaml
 
 from qunfs import cluster
 from qunfs.base import paths
@@ -143,6 +142,8 @@ def test_a_path_that_would_mean_something_else_is_refused(made: Path, tmp_path: 
 
 
 def test_prometheus_is_told_of_every_server_and_of_the_jobs_that_the_rules_expect(tmp_path: Path) -> None:
+    import yaml  # The quick tier imports this file, and installs no YAML parser.
+
     made = cluster.create(tmp_path / "c", b=0, t=1, addresses=[(host, 9000) for host in ("a", "b", "c", "fd00::1")])
     deploy(DeployTarget.MONITORING, made.directory, tmp_path)
     file = yaml.safe_load((tmp_path / "prometheus.yml").read_text())

@@ -43,6 +43,7 @@ def test_killed(verdicts: dict[str, dict[str, object]], name: str) -> None:
     assert verdict["verdict"] == "killed", f"{verdict['breaks']} {verdict['how']}"
 
 
+@pytest.mark.quick
 def test_every_mutant_finds_its_functions() -> None:
     """``test_killed`` shows this for the quick ones."""
     renamed = Mutant("renamed", "none", "nowhere", lambda: replace_function(VersionStore.rolled, print), ())
@@ -50,6 +51,7 @@ def test_every_mutant_finds_its_functions() -> None:
     assert {name: why for name, mutant in MUTANTS.items() if not mutant.quick and (why := misfit(mutant))} == {}
 
 
+@pytest.mark.quick
 def test_every_killer_names_a_test(monkeypatch: pytest.MonkeyPatch) -> None:
     """Most runs try only the quick mutants, and would not notice that another's test has been renamed."""
     for name in ("PYTEST_ADDOPTS", "QUNFS_TEST_COMPILED"):  # Either may deselect tests.
@@ -142,6 +144,7 @@ def _is_a_section(where: str) -> bool:
     return section.lower() in map(str.lower, headings)
 
 
+@pytest.mark.quick
 def test_each_mutant_names_the_section_that_states_its_rule() -> None:
     assert not _is_a_section("docs/internals/protocol.md, no such rule")
     assert not _is_a_section("docs/internals/protocol.md")

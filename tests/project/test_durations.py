@@ -18,7 +18,7 @@ spent = []
 durations.perf_counter = _pytest.timing.perf_counter = lambda: float(sum(spent))
 
 def pytest_configure(config):
-    config.pluginmanager.register(durations.Stopwatch())
+    config.pluginmanager.register(durations.Stopwatch(lambda item: 0.25 if item.name == "test_listed" else 1))
 
 @pytest.fixture(scope="session")
 def spend():
@@ -37,6 +37,7 @@ TESTS = """
 def test_first(mount): pass
 def test_second(cluster, spend): spend(3)
 def test_fast(spend): spend(0.5)
+def test_listed(spend): spend(0.25)
 """
 
 
@@ -45,5 +46,6 @@ def test_the_users_of_a_fixture_share_its_time(tmp_path, workers):
     for name, text in {"conftest.py": CONFTEST, "test_a.py": TESTS, "pytest.ini": ""}.items():
         (tmp_path / name).write_text(text)
     subprocess.run([sys.executable, "-m", "pytest", "-n", workers, tmp_path], cwd=ROOT, check=True)
-    expected = {"test_a.py": 15.5, "test_a.py::test_first": 7, "test_a.py::test_second": 8}
+    expected = {"test_a.py": 15.75, "test_a.py::test_first": 7, "test_a.py::test_second": 8}
+    expected["test_a.py::test_listed"] = 0.25
     assert durations.read(tmp_path / durations.MEASURED) == expected

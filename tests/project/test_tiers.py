@@ -9,15 +9,18 @@ import pytest
 from qunfs.native import ROOT
 from tests.support import durations
 from tests.support.tiers import (
+    BRIEF_S,
     COLLECTED,
     FULL,
     LONG,
     MARKS,
     MEDIUM,
     QUICK,
+    SLOW_S,
     TIMEOUTS_S,
     case_of,
     has_no_quick_test,
+    listed_from_s,
     tier_of,
 )
 
@@ -49,7 +52,17 @@ def test_the_medium_tier_leaves_out_slow_cases_and_mutants(monkeypatch):
     monkeypatch.setattr(durations, "recorded", lambda: {"slow": 60.0, "fast": 0.1})
     names = ("slow", "tests/mutants/test_mutants.py::test_killed[one]", "fast", "new")
     assert [tier(name, pytest.mark.full) for name in names] == [FULL, FULL, MEDIUM, MEDIUM]
-    assert (tier("slow"), tier("fast", pytest.mark.long)) == (QUICK, LONG)
+    assert tier("fast", pytest.mark.long) == LONG
+
+
+def test_the_quick_tier_leaves_out_unmarked_cases_that_are_not_brief(monkeypatch):
+    def case(name, *marks):
+        return SimpleNamespace(name=name, nodeid=name, iter_markers=lambda: marks)
+
+    monkeypatch.setattr(durations, "recorded", lambda: {"slow": 60.0, "noticeable": BRIEF_S, "brief": BRIEF_S / 2})
+    assert [tier_of(case(name)) for name in ("slow", "noticeable", "brief", "new")] == [MEDIUM, MEDIUM, QUICK, QUICK]
+    assert tier_of(case("slow", pytest.mark.quick)) == QUICK
+    assert listed_from_s(case("new")) == BRIEF_S < listed_from_s(case("new", pytest.mark.full)) <= SLOW_S
 
 
 @pytest.mark.full
@@ -90,6 +103,7 @@ def test_every_package_has_a_folder_of_tests():
     assert [name for name in packages if not any((ROOT / "tests" / name).rglob("test_*.py"))] == []
 
 
+@pytest.mark.quick
 def test_a_test_has_the_timeout_of_its_tier(request):
     assert request.node.get_closest_marker("timeout").args[0] in {TIMEOUTS_S[QUICK], request.config.option.timeout} - {
         None

@@ -5,7 +5,7 @@ cluster would seem slow, and leaving it out would only pass the cost to the next
 """
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import cache
 from pathlib import Path
 from time import perf_counter
@@ -16,7 +16,7 @@ from tests.support.grouping import group_of
 
 RECORDED = Path(__file__).parents[1] / "durations.txt"
 MEASURED = "build/durations.txt"
-_LISTED_FROM_S = 1.0
+LISTED_FROM_S = 1.0
 _SHOWN = 30
 _HEADER = "# Seconds of the slower groups and cases.  docs/internals/testing.md says how to renew them.\n"
 
@@ -33,18 +33,19 @@ def recorded() -> dict[str, float]:
     return read(RECORDED)
 
 
-def _lines(cases: Mapping[str, float]) -> list[str]:
+def _lines(cases: Mapping[str, float], limits: Mapping[str, float]) -> list[str]:
     groups = Counter()
     for case, seconds in cases.items():
         groups[group_of(case)] += seconds
     rows = sorted({**cases, **groups}.items())
-    return [f"{seconds:6.1f} {name}\n" for name, seconds in rows if seconds >= _LISTED_FROM_S]
+    return [f"{seconds:7.2f} {name}\n" for name, seconds in rows if seconds >= limits.get(name, LISTED_FROM_S)]
 
 
 class Stopwatch:
     """A plugin that prints the slowest cases, and writes ``MEASURED``.  Under xdist, the reports carry its data."""
 
-    def __init__(self) -> None:
+    def __init__(self, listed_from_s: Callable[[pytest.Item], float] = lambda _: LISTED_FROM_S) -> None:
+        self._listed_from_s, self._limits = listed_from_s, {}
         self._set_up, self._used = Counter(), {}
         self._cases, self._fixtures, self._users = Counter(), Counter(), {}
 
@@ -63,12 +64,14 @@ class Stopwatch:
         report = yield
         names = [self._used[one] for one in item._request._fixture_defs.values() if one in self._used]
         report.shared_fixtures = dict.fromkeys(names, 0.0) | dict(self._set_up)
+        report.listed_from_s = self._listed_from_s(item)
         self._set_up.clear()
         return report
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         shared = getattr(report, "shared_fixtures", {})  # The report of a crashed worker has none.
         self._cases[report.nodeid] += report.duration - sum(shared.values())
+        self._limits[report.nodeid] = getattr(report, "listed_from_s", LISTED_FROM_S)
         self._fixtures.update(shared)
         for name in shared:
             self._users.setdefault(name, set()).add(report.nodeid)
@@ -81,7 +84,7 @@ class Stopwatch:
             cases.update(dict.fromkeys(users, self._fixtures[name] / len(users)))
         path = config.rootpath / MEASURED
         path.parent.mkdir(exist_ok=True)
-        path.write_text(_HEADER + "".join(_lines(cases)))
+        path.write_text(_HEADER + "".join(_lines(cases, self._limits)))
         terminalreporter.section(f"slowest cases in seconds; {MEASURED} has more")
         for case, seconds in cases.most_common(_SHOWN):
             terminalreporter.write_line(f"{seconds:6.1f} {case}")

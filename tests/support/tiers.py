@@ -2,7 +2,7 @@
 
 A test is quick unless it or its module has the mark ``full`` or ``long``.  The closest mark counts, and one such as
 ``full(cases=["b=1"])`` applies only to the parametrized cases with those ids.  The medium tier has no mark: it takes
-the ``full`` tests that are not recorded as slow, except the mutants.
+the ``full`` tests that are not recorded as slow, except the mutants, and the unmarked ones that are not brief.
 """
 
 import re
@@ -16,17 +16,18 @@ from tests.support import durations
 
 class Tier(IntEnum):
     QUICK = 0
-    """Five minutes on two cores, including setup.  Its tests must pass under any timing."""
+    """Its tests must pass under any timing."""
     MEDIUM = 1
-    """Twelve minutes."""
     FULL = 2
-    """The tier that CI runs.  About 55 minutes, including compilation."""
+    """The tier that CI runs."""
     LONG = 3
     """All tests."""
 
 
 QUICK, MEDIUM, FULL, LONG = Tier
 MARKS = {tier.name.lower(): tier for tier in (QUICK, FULL, LONG)}
+BRIEF_S = 0.05
+"""The recorded duration from which the quick tier leaves a case out, unless it has the mark ``quick``."""
 SLOW_S = 2.0
 """The recorded duration from which the medium tier leaves a case out."""
 _MUTANTS = "tests/mutants/test_mutants.py::test_killed["
@@ -43,14 +44,25 @@ def case_of(item: pytest.Item) -> str:
     return item.name.partition("[")[2][:-1]
 
 
-def tier_of(item: pytest.Item) -> Tier:
-    """Return the first tier that runs a test."""
+def _marked_tier(item: pytest.Item) -> Tier | None:
     marks = [mark for mark in item.iter_markers() if mark.name in MARKS]
     for_case = [mark for mark in marks if case_of(item) in mark.kwargs.get("cases", ())]
     applying = for_case or [mark for mark in marks if not mark.kwargs]
-    tier = MARKS[applying[0].name] if applying else QUICK
-    is_slow = durations.recorded().get(item.nodeid, 0) >= SLOW_S or item.nodeid.startswith(_MUTANTS)
+    return MARKS[applying[0].name] if applying else None
+
+
+def tier_of(item: pytest.Item) -> Tier:
+    """Return the first tier that runs a test."""
+    tier, seconds = _marked_tier(item), durations.recorded().get(item.nodeid, 0)
+    if tier is None:
+        return QUICK if seconds < BRIEF_S else MEDIUM
+    is_slow = seconds >= SLOW_S or item.nodeid.startswith(_MUTANTS)
     return MEDIUM if tier == FULL and not is_slow else tier
+
+
+def listed_from_s(item: pytest.Item) -> float:
+    """Return the duration from which a case must be recorded."""
+    return BRIEF_S if _marked_tier(item) is None else durations.LISTED_FROM_S
 
 
 def has_no_quick_test(path: Path) -> bool:

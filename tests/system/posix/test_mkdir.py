@@ -48,7 +48,7 @@ def test_mode(asked, umask, got):
     assert os.lstat("d").st_mode == stat.S_IFDIR | got
 
 
-@pytest.mark.quick
+@pytest.mark.quick(cases=["plain", "mount"])
 def test_new_directory():
     with acting(ALICE), moves({".": "mc"}):
         os.mkdir("d")
@@ -60,7 +60,7 @@ def test_new_directory():
     assert made.st_ctime_ns <= parent.st_ctime_ns
 
 
-@pytest.mark.quick
+@pytest.mark.quick(cases=["plain", "mount"])
 def test_parent_gains_a_link():
     before = os.stat(".").st_nlink
     os.mkdir("d")
