@@ -15,15 +15,18 @@ import pytest
 import trio
 
 from qunfs import cluster
+from qunfs.admin import membership_changes
 from qunfs.driver.registers import open_registers
 from qunfs.nfsd.locks.monitor_list import MonitorList
 from qunfs.nfsd.locks.owners import Host, Quota
+from qunfs.protocol.client import holder_timeout
 from qunfs.registers import variants
 from qunfs.vfs.journal import JournalFile
 from qunfs.vfs.power_cuts import PowerCuts
 from tests.compat.released.looking import behind, nfs_server, tree
 from tests.compat.released.opening import mounted, move_ports, soon_after, undo_restart, unpack
 from tests.support.clusters import up
+from tests.support.commands import here
 from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, needs_fuse
 
 pytestmark = [pytest.mark.full, needs_fuse]
@@ -32,6 +35,13 @@ COMMITS = ("51d6617", "7074c879", "f5e91829", "9489ef97", "734cec41", "d9d83a0e"
 """All but f5e91829 are releases."""
 AT = 300_000
 """In the second block of a file."""
+
+
+def done_here(*words):
+    """Run a command that must succeed, without the cost of a new process, and return its output."""
+    code, output = here(*words)
+    assert code == 0, output
+    return output
 
 
 def go_on(work):
@@ -104,8 +114,9 @@ def test_one_can_go_on_writing(old):
     }
 
 
-def test_fsck_finds_no_fault(old):
-    assert "no faults" in done("fsck", old.directory)
+def test_fsck_finds_no_fault(old, monkeypatch):
+    monkeypatch.setattr(holder_timeout, "WAIT_S", 0.1)  # The holder of the lease is dead.
+    assert "no faults" in done_here("fsck", old.directory)
 
 
 def test_nfs_clients_keep_their_handles(old):
@@ -205,18 +216,19 @@ def test_the_notes_of_a_contents_folder_are_read(tmp_path, commit):
     assert [span.since for span in PowerCuts(folder).spans] == [note["since"]]
 
 
-def test_the_dump_loads_whole(old):
+def test_the_dump_loads_whole(old, monkeypatch):
     """By the commands of docs/guides/backup.md."""
     new = cluster.create(old.place / "new", b=0, clients=1)
     folder = new.contents_directory("client-1")
     if old.kind == "replicated":
-        done("contents", "enable", new.directory, "--key", old.contents.with_name("contents.key"))
+        monkeypatch.setattr(membership_changes, "await_mounts", lambda *_: [])  # It has no clients yet.
+        done_here("contents", "enable", new.directory, "--key", old.contents.with_name("contents.key"))
     with up(new.directory):
-        done("load", old.place / "dump", new.directory)
+        done_here("load", old.place / "dump", new.directory)
         if old.kind == "replicated":
-            done("contents", "scrub", new.directory, "--quick", "--from", old.directory)
+            done_here("contents", "scrub", new.directory, "--quick", "--from", old.directory)
         else:
-            done("handover", shutil.move(old.place / "contents", folder), new.directory)
+            done_here("handover", shutil.move(old.place / "contents", folder), new.directory)
         with mounted(new.directory) as point:
             assert tree(point) == old.seen["tree"]
-        assert "no faults" in done("fsck", new.directory)
+        assert "no faults" in done_here("fsck", new.directory)

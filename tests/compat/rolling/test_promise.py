@@ -8,6 +8,7 @@ import subprocess
 import sys
 from collections import Counter
 from dataclasses import replace
+from functools import cache
 from hashlib import blake2b
 from pathlib import Path
 from random import Random
@@ -82,12 +83,17 @@ def code_of_formats(release):
     for path in sorted((release.folder / "qunfs").rglob("*.py")):
         name, text = str(path.relative_to(release.folder / "qunfs").with_suffix("")), path.read_text()
         if name in ALSO or (DEFINES_BYTES.search(text) and not name.startswith(NOT_OURS)):
-            tree = ast.parse(text)
-            for node in ast.walk(tree):
-                if isinstance(getattr(node, "body", None), list):
-                    node.body = [one for one in node.body if not _says_nothing(one)] or [ast.Pass()]
-            found[name] = blake2b(ast.unparse(tree).encode(), digest_size=8).hexdigest()
+            found[name] = _digest(text)
     return found
+
+
+@cache
+def _digest(text):
+    tree = ast.parse(text)
+    for node in ast.walk(tree):
+        if isinstance(getattr(node, "body", None), list):
+            node.body = [one for one in node.body if not _says_nothing(one)] or [ast.Pass()]
+    return blake2b(ast.unparse(tree).encode(), digest_size=8).hexdigest()
 
 
 def _says_nothing(node):
