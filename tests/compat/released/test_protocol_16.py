@@ -33,13 +33,14 @@ def test_a_server_misses_its_disk_although_there_is_data_underneath(made):
 
 
 def test_a_repair_goes_on_and_loaded_contents_are_still_missing(made):
-    """Without the mark, server 1 would take itself for one that has lost its disk, and count as rebuilding."""
+    """Without the mark, server 1 would act as if it had lost its disk, and serve nothing until server 3 is back."""
 
     def problems():
         return {(one["code"], one["server"]) for one in told("status", made.directory)["problem_details"]}
 
+    missing = ("CONTENTS_NOT_FETCHED", None)
     made.data_directory(3).with_suffix(".mounted").unlink()
     with started(made, range(3)):
-        assert ("DATA_DAMAGED", 1) in problems()
+        eventually(problems, {missing, ("DATA_DAMAGED", 1), ("REPLICA_DOWN", 3), ("BLOCK_SERVER_DOWN", 3)}.__eq__)
         processes.start_and_wait(made, [3], ASYNC)
-        eventually(problems, {("CONTENTS_NOT_FETCHED", None)}.__eq__)
+        eventually(problems, {missing}.__eq__)
