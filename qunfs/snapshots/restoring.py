@@ -22,6 +22,7 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_NOREPLACE, CREATE3res, createmode3, fattr3, ftype3, nfsstat3, sattr3
 from qunfs.objects import acl
 from qunfs.objects.codes import REPLICATED
+from qunfs.objects.contents import is_root
 from qunfs.objects.ids import is_directory
 from qunfs.objects.state import NO_EXTENSION
 from qunfs.protocol.model.errors import LocalError
@@ -242,12 +243,15 @@ class Restore:
         """
         await self._check_blocks(self._replacing(old, live), quick=False)
         await self._check_blocks(self._old.roots(), quick=True)
-        self._damaged = set(self._survey.inventory.hurt(-1))
+        self._damaged.update(self._survey.inventory.hurt(-1))
 
     async def _check_blocks(self, roots: Iterable[tuple[int, bytes]], *, quick: bool) -> None:
         inventory, scrub = self._survey.inventory, Scrub(self._survey, quick=quick, dry_run=True)
         for obj, root in roots:
-            inventory.take_root(obj, root)
+            if is_root(root, 1):
+                inventory.take_root(obj, root)
+            else:  # Block servers would close the connection at each request for it.
+                self._damaged.add(obj)
         await self._survey.read_trees()
         seen, total = 0, inventory.blocks()
         for names in inventory.names(NAMES_MAX):

@@ -96,7 +96,7 @@ def test_odd_rows_crash_no_command(shared: UpkeepCluster, tmp_path: Path) -> Non
     assert not crash_of(shared, "dump", tmp_path / "dump", "--snapshot", name)
 
 
-def test_odd_rows_are_restored_or_refused(shared: UpkeepCluster) -> None:
+def test_odd_rows_are_restored_or_refused(shared: UpkeepCluster, caplog: pytest.LogCaptureFixture) -> None:
     async def restore_each(user: User) -> None:
         core, n = user.survey.core, shared.cluster.n
         name = await forger_of(user).forge(side_by_side([{}, *ODD.values()]))
@@ -113,6 +113,7 @@ def test_odd_rows_are_restored_or_refused(shared: UpkeepCluster) -> None:
         assert b"0" in await user.names()
 
     shared.do(restore_each)
+    assert not [record for record in caplog.records if record.name == "qunfs.client"], "no connection was lost"
 
 
 @pytest.mark.parametrize(("obj", "kind"), [(FILE, REG), (SUB, DIR)], ids=["file", "directory"])
