@@ -139,7 +139,9 @@ def future_dates_are_believed() -> None:
     returns(catalog.Catalog._is_future, False)
 
 
-@mutant("no endless tables", READING, "tests/snapshots/test_table.py")
+@mutant(
+    "no endless tables", READING, "tests/snapshots/test_table.py::test_a_node_that_is_named_twice_makes_a_table_forged"
+)
 def nodes_lie_anywhere() -> None:
     """A false snapshot has more rows than anybody can read."""
     wrap(

@@ -13,6 +13,7 @@ ANSWERED = "docs/internals/protocol.md, failing without effect"
 
 RULES = "tests/protocol/client/test_state_machine.py"
 SCENARIOS = "tests/protocol/test_scenarios.py"
+TOLD = f"{SCENARIOS}::test_a_refusal_is_told_although_a_server_that_is_down_agreed_once"
 
 
 @mutant("done when a quorum has accepted", ACCEPTED, f"{RULES}::test_an_update_is_done_when_a_quorum_has_accepted_it")
@@ -109,19 +110,19 @@ def overload_is_no_reason_to_pause() -> None:
     replace(update._RetryPolicy._retries_at_once, lambda self: self._just_paused)
 
 
-@mutant("who is ahead is shown when METHODs come to nothing", AHEAD, SCENARIOS)
+@mutant("who is ahead is shown when METHODs come to nothing", AHEAD, TOLD)
 def whoever_is_ahead_need_not_be_shown() -> None:
     """A METHOD that one server cannot take is sent for ever: a liar agrees, or a server that is down once did."""
     returns(update._ahead, 0)
 
 
-@mutant("who is ahead is shown when METHODs come to nothing", AHEAD, SCENARIOS)
+@mutant("who is ahead is shown when METHODs come to nothing", AHEAD, TOLD)
 def whoever_is_ahead_need_not_be_repaired() -> None:
     """A repair finds nothing to do for the same reason."""
     wrap(repair._RepairProgress.plan, lambda real, self, need, aim, ahead: real(self, need, aim, 0))
 
 
-@mutant("who is ahead is shown when METHODs come to nothing", AHEAD, SCENARIOS)
+@mutant("who is ahead is shown when METHODs come to nothing", AHEAD, TOLD)
 def whoever_is_ahead_is_merely_preferred() -> None:
     """Other views, in which it is not shown, call for a METHOD."""
     with_arguments(Planner._masks_by_latest, needed=0)
