@@ -8,6 +8,8 @@ import pytest
 from tests.compat.promise import commands, exceptions, inner, keys, names, signatures
 from tests.compat.promise.records import RELEASES, read
 
+pytestmark = pytest.mark.quick
+
 TREE = Path(__file__).parents[3]
 each_release = pytest.mark.parametrize("release", RELEASES)
 
