@@ -4,7 +4,7 @@ import subprocess
 from pathlib import Path
 
 from qunfs.cluster import Cluster
-from tests.support.programs import done
+from tests.support.commands import run_here
 
 
 def unpacked(archive: Path, directory: Path) -> Path:
@@ -15,5 +15,5 @@ def unpacked(archive: Path, directory: Path) -> Path:
 
 
 def bundle_of(made: Cluster, archive: Path, *whom: str) -> Path:
-    done("bundle", made.directory, *whom, "-o", archive)
+    run_here("bundle", made.directory, *whom, "-o", archive)
     return archive

@@ -1,10 +1,11 @@
 """Run and mount clusters of real processes.  Each helper fails the test if a process logs a traceback."""
 
 import json
+import os
 import tempfile
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -18,7 +19,8 @@ from qunfs.cluster import Cluster
 from qunfs.cluster.config_updates import add_client
 from qunfs.driver.registers import open_registers
 from qunfs.host import mounts, processes
-from tests.support.programs import done, qunfs
+from tests.support.commands import run_here
+from tests.support.programs import done, qunfs, skip_without_fuse
 
 ASYNC = ("--durability", "async")
 SHARED_CLIENTS = 12
@@ -42,10 +44,10 @@ def up(directory: Path, *options: object) -> Iterator[Cluster]:
     """Run an existing cluster as users do, from ``qunfs up`` to ``qunfs down``."""
     with _clean_logs(directory):
         try:
-            done("up", directory, *options)
+            run_here("up", directory, *options)
             yield cluster.load(directory)
         finally:
-            done("down", directory)
+            run_here("down", directory)
 
 
 @contextmanager
@@ -73,15 +75,20 @@ def temporary_replicas(*arguments: Any, **options: Any) -> Iterator[system.Syste
 @contextmanager
 def mounted(directory: Path, at: Path, *options: object, lazily: bool = False) -> Iterator[Path]:
     """Mount a running cluster, and yield the mount point.  Unless ``lazily`` is true, it must end up not busy."""
+    skip_without_fuse()
     at.mkdir(exist_ok=True)
     with _clean_logs(directory, "mount-*.log"):
-        done("mount", directory, at, *options)
+        run_here("mount", directory, at, *options)
+        daemons = mounts.daemons_of(at)
         try:
             yield at
         except BaseException:
             qunfs("umount", at, "-z")
             raise
-        done("umount", at, *["-z"] * lazily)
+        run_here("umount", at, *["-z"] * lazily)
+        for pid in daemons:  # They have ended, and this process is their parent.
+            with suppress(ChildProcessError):
+                os.waitpid(pid, 0)
 
 
 @contextmanager

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from typer.main import get_command
 from typer.testing import CliRunner
 
 from qunfs.cli.program import program
@@ -23,6 +24,23 @@ def here(*words: object) -> tuple[int, str]:
     line = list(map(str, words))
     done = CliRunner().invoke(program(line), line, catch_exceptions=False)
     return done.exit_code, done.output
+
+
+def run_here(*words: object) -> None:
+    """Run a command that must succeed in this process, which saves a start of Python.  Daemons are still processes.
+
+    Unlike :func:`here`, this leaves the standard streams alone, so other threads may run commands meanwhile.
+    """
+    line = list(map(str, words))
+    assert not get_command(program(line)).main(line, "qunfs", standalone_mode=False), line
+
+
+def reported(*words: object) -> tuple[int, Any]:
+    """Run a command with ``--json`` in this process, and return its exit code and its parsed standard output."""
+    line = [*map(str, words), "--json"]
+    done = CliRunner().invoke(program(line), line, catch_exceptions=False)
+    assert done.stdout, done.stderr
+    return done.exit_code, json.loads(done.stdout)
 
 
 def told(*words: object) -> Any:

@@ -10,6 +10,7 @@ from pathlib import Path
 from qunfs.block_server.supervisor import block_pid, require_running
 from qunfs.host import mounts, processes
 from tests.support.clusters import temporary_replicas
+from tests.support.commands import run_here
 from tests.support.programs import QUNFS, skip_without_fuse, stopped
 
 FULL = bool(os.environ.get("QUNFS_FULL"))
@@ -49,7 +50,7 @@ class ReplicatedCluster:
         path = self.system.directory / f"m{client}"
         path.mkdir(exist_ok=True)
         more = ["-o", options] if options else []
-        run(*QUNFS, "mount", self.cluster.directory, path, "--client", self.name(client), *more)
+        run_here("mount", self.cluster.directory, path, "--client", self.name(client), *more)
         return path
 
     @contextlib.contextmanager
