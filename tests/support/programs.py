@@ -85,14 +85,15 @@ def said(*words: object, code: int = 0) -> str:
 
 def eventually(look: Callable[[], Any], is_right: Callable[[Any], object] = bool) -> Any:
     """Poll ``look`` until ``is_right`` accepts its result, and return that result.  Fail after ``PATIENCE_S``."""
-    end = time.monotonic() + PATIENCE_S
+    start = time.monotonic()
     while True:
         began = time.monotonic()
         if is_right(seen := look()):
             return seen
-        assert began < end, f"gave up waiting; last seen: {seen}"
-        # Sleep longer after an expensive poll, to leave CPU time for other processes.
-        time.sleep(min(0.2, 0.02 + 4 * (time.monotonic() - began)))
+        assert began < start + PATIENCE_S, f"gave up waiting; last seen: {seen}"
+        # Sleep longer after an expensive poll, to leave CPU time for other processes, and more so in a long wait.
+        longest_s = min(2.0, max(0.2, (began - start) / 4))
+        time.sleep(min(longest_s, 0.02 + 4 * (time.monotonic() - began)))
 
 
 async def until(is_so: Callable[[], object]) -> None:
