@@ -1,5 +1,6 @@
 """Proofs against servers are remembered until the server is rebuilt, and reach other machines."""
 
+import errno
 import os
 import shutil
 from dataclasses import replace
@@ -81,6 +82,21 @@ def test_replicas_do_not_accuse_a_rebuilt_server_of_earlier_lies(made):
     assert (found(9), found(11)) == (0, 1)
 
 
+def replace_in_sparse_file(path, old, new):
+    """Skip the holes, which make up nearly all of a replica's database."""
+    with path.open("r+b", buffering=0) as file:
+        end, fd = 0, file.fileno()
+        while end < os.fstat(fd).st_size:
+            try:
+                start = os.lseek(fd, end, os.SEEK_DATA)
+            except OSError as error:
+                if error.errno == errno.ENXIO:
+                    return
+                raise
+            end = os.lseek(fd, start, os.SEEK_HOLE)
+            os.pwrite(fd, os.pread(fd, end - start, start).replace(old, new), start)
+
+
 def problems_in(directory, *options):
     report = told("status", directory, *options)
     return [(one["code"], one["server"]) for one in report["problem_details"]], report["faults_left"]
@@ -99,8 +115,7 @@ def test_a_flipped_bit_is_known_everywhere_until_the_rebuild(tmp_path, monkeypat
             os.symlink("MARKER-0", m / "link")
             server = (m / "link").lstat().st_ino % 6
         processes.stop(made, [server])
-        database = made.data_directory(server) / "data.mdb"
-        database.write_bytes(database.read_bytes().replace(b"MARKER-0", b"MARKER-1"))
+        replace_in_sparse_file(made.data_directory(server) / "data.mdb", b"MARKER-0", b"MARKER-1")
         processes.start_and_wait(made, [server], ASYNC)
         eventually(lambda: problems_in(c), ([], 1).__eq__)
         lies, is_accused = ([("SERVER_LIES", server)], 0), ([("SERVER_ACCUSED", server)], 1)
