@@ -10,7 +10,7 @@ import pytest
 from qunfs.admin.servers import running_here
 from qunfs.cluster import load
 from qunfs.cluster.cluster_creation import free_addresses
-from tests.support.commands import here
+from tests.support.commands import here, run_here
 from tests.support.programs import done, eventually, qunfs, said
 from tests.support.upkeep_cluster import said_here
 
@@ -25,7 +25,7 @@ def in_own_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterato
     monkeypatch.chdir(tmp_path)
     yield
     for run in tmp_path.glob("*/run"):
-        qunfs("down", run.parent)
+        here("down", run.parent)
 
 
 def card(machine: str, address: tuple[str, int]) -> str:
@@ -40,7 +40,7 @@ def distribute(told: str, machines: str) -> None:
     assert not re.search("bundle .*-server", told)
     for machine in machines:
         if "next: qunfs up" in (shown := said_here("accept", machine, FILE, "--yes")):
-            done("up", machine)
+            run_here("up", machine)
         assert digest in shown
 
 
@@ -79,10 +79,10 @@ def test_resize_by_card(machine: str) -> None:
 
 
 def test_accept_asks_and_installs_the_bytes_on_a_client_machine() -> None:
-    done("init", "admin", "-b", 0)
+    run_here("init", "admin", "-b", 0)
     (own := Path("x/cluster.toml")).parent.mkdir()
     own.write_bytes(before := FILE.read_bytes())
-    done("client", "add", "admin", "ann")
+    run_here("client", "add", "admin", "ann")
     for answer in ("", "\n", "n\n"):
         ended = qunfs("accept", "x", FILE, input=answer)
         assert (ended.returncode, own.read_bytes()) == (1, before)

@@ -16,6 +16,7 @@ from qunfs.cli.dump import _output
 from qunfs.cluster import Cluster
 from qunfs.host import processes
 from tests.support.clusters import mounted, running
+from tests.support.commands import run_here
 from tests.support.programs import done, eventually, qunfs
 
 pytestmark = pytest.mark.full
@@ -97,13 +98,13 @@ def test_another_cluster_shows_the_same_tree_with_a_copy_of_the_contents_and_spa
         assert (ended.returncode, "belongs to another cluster" in ended.stderr) == (1, True)
         subprocess.run(["cp", "-aL", first, other.client_directory("client-1")], check=True)
         for made in (other, six):
-            done("mount", made.directory, tmp_path / "m")
+            run_here("mount", made.directory, tmp_path / "m")
             try:
                 seen.append(tree(tmp_path / "m"))
                 if made is other:
                     (tmp_path / "m" / os.fsdecode(NAMES[2])).unlink()
             finally:
-                done("umount", tmp_path / "m")
+                run_here("umount", tmp_path / "m")
     assert seen[0] == seen[1]
     assert len(seen[0]) > 40
 
@@ -132,7 +133,7 @@ def test_while_a_mount_works(tmp_path: Path) -> None:
     """Hardly anything ever stands still; what is dumped is whole all the same."""
     with running(tmp_path / "c", b=0) as made, running(tmp_path / "other", b=0) as other:
         (tmp_path / "m").mkdir()
-        done("mount", made.directory, tmp_path / "m")
+        run_here("mount", made.directory, tmp_path / "m")
         try:
             for number in range(60):
                 (tmp_path / "m" / f"stays{number}").mkdir()
@@ -146,7 +147,7 @@ def test_while_a_mount_works(tmp_path: Path) -> None:
                 finally:
                     working.kill()
         finally:
-            done("umount", tmp_path / "m")
+            run_here("umount", tmp_path / "m")
         assert ended.returncode == 0, ended.stderr
         assert len([line for line in (tmp_path / "d").read_text().splitlines() if '"name":"stays' in line]) == 60
         done("load", tmp_path / "d", other.directory)
@@ -179,7 +180,7 @@ def test_a_dump_that_fails_leaves_no_file(six: Cluster, tmp_path: Path) -> None:
             waiting.send_signal(signal.SIGINT)
             assert waiting.wait(60) == 130
     finally:
-        done("up", six.directory, "--durability", "async")
+        run_here("up", six.directory, "--durability", "async")
     assert [path.read_text() for path in tmp_path.iterdir()] == ["old"]
 
 

@@ -1,6 +1,5 @@
 """The command on a real cluster of six, with real mounts before and beside it."""
 
-import json
 import os
 import random
 import signal
@@ -30,7 +29,8 @@ from qunfs.protocol.model.operation import Credentials
 from qunfs.server.disk_rows import DiskRows
 from tests.support.busy_tree import work
 from tests.support.clusters import mounted, running, started
-from tests.support.programs import done, qunfs
+from tests.support.commands import reported, run_here
+from tests.support.programs import qunfs
 
 pytestmark = pytest.mark.full
 
@@ -59,9 +59,7 @@ def four(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def fsck(made: Cluster, *words: str) -> tuple[int, dict]:
     """Exit code, and what it says to programs."""
-    ended = qunfs("fsck", made.directory, "--json", *words)
-    assert ended.stdout, ended.stderr
-    return ended.returncode, json.loads(ended.stdout)
+    return reported("fsck", made.directory, *words)
 
 
 def kinds(told: dict) -> list[tuple[str, str]]:
@@ -82,7 +80,7 @@ def spoil(made: Cluster, objects: Mapping[int, Spoilt]) -> None:
             rows.sync()
         finally:
             rows.close()
-    done("up", made.directory, *ASYNC)
+    run_here("up", made.directory, *ASYNC)
 
 
 def with_links(value: int) -> Spoilt:
@@ -244,7 +242,7 @@ def test_a_replica_that_was_down_is_told_of_and_brought_up_to_date(six: Cluster)
     with mounted(six.directory, six.directory.with_name("m"), lazily=True) as at:
         for number in range(30):
             (at / f"d{number}").mkdir()
-    done("up", six.directory, *ASYNC)
+    run_here("up", six.directory, *ASYNC)
     code, told = fsck(six)
     assert (code, told["faults"]) == (0, [])
     assert told["replicas"][3]["due"] >= 10
@@ -262,7 +260,7 @@ def test_a_replica_that_was_down_hears_of_removals_too(six: Cluster) -> None:
         processes.kill(six, 3)
         for number in range(30):
             (at / f"d{number}").rmdir()
-    done("up", six.directory, *ASYNC)
+    run_here("up", six.directory, *ASYNC)
     code, told = fsck(six, "--repair")
     assert (code, told["faults"]) == (0, [])
     assert told["replicas"][3]["synchronised"] >= 10

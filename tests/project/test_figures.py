@@ -1,11 +1,15 @@
 """The figures in the README and the docs are those of the committed results."""
 
+import io
 import json
+import logging
 import os
 import re
+import runpy
 import shutil
 import subprocess
 import sys
+from contextlib import redirect_stderr
 from pathlib import Path
 
 import pytest
@@ -27,6 +31,20 @@ ROOT = Path(__file__).parents[2]
 def script(name, *words):
     command = [sys.executable, ROOT / "scripts" / name, *words]
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
+
+
+def build_figures(*words):
+    """Run that script in this process, which imports qunfs and matplotlib only once."""
+    command, code = [str(ROOT / "scripts/build-figures"), *map(str, words)], 0
+    with pytest.MonkeyPatch.context() as patch, redirect_stderr(io.StringIO()) as errors:
+        patch.setattr(sys, "argv", command)
+        patch.setattr(logging.getLogger("qunfs"), "handlers", [])  # The script sets up both loggers.
+        patch.setattr(logging.getLogger("qunfs.cluster.tables"), "propagate", True)
+        try:
+            runpy.run_path(command[0], run_name="__main__")
+        except SystemExit as ended:
+            code = ended.code
+    return subprocess.CompletedProcess(command, code, None, errors.getvalue())
 
 
 def checkout(top, *blocks):
@@ -57,7 +75,7 @@ def test_the_worst_attack_counts_and_figures_without_results_go(tmp_path):
     runs = [*beside("none", 0, 1), *beside("barriers", 1, 0.7), *beside("copies", 1, 0.4), *beside("fickle", 1, 0.9)]
     save(document("attack", runs), tmp_path / "attack.json")
     top = checkout(tmp_path / "top", "attack", "room")
-    ended = script("build-figures", tmp_path, "--root", top)
+    ended = build_figures(tmp_path, "--root", top)
     assert (ended.returncode, "there is no room.json" in ended.stderr) == (0, True)
     page = (top / "README.md").read_text()
     assert "client, `b=1` | 0.40 | 0.40 | 0.40 |\n| beside 1 attacking server, `b=1` | 0.90 | 0.90 | 0.90 |\n" in page
@@ -73,7 +91,7 @@ def test_an_attack_counts_by_its_median_and_the_worst_round_is_shown(tmp_path):
     runs = [*beside("fickle", 0.5, 0.5, 0.5), *beside("newer-barriers", 0.25, 0.6, 0.7)]
     save(document("attack", runs), tmp_path / "attack.json")
     top = checkout(tmp_path / "top", "attack")
-    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    assert build_figures(tmp_path, "--root", top).returncode == 0
     page = (top / "README.md").read_text()
     assert "| beside 1 attacking server, `b=1` | 0.50 | 0.50 | 0.50 |" in page
     assert " 0.25 " in page
@@ -88,14 +106,14 @@ def test_figures_are_written_without_further_rivals_and_a_changed_one_is_noticed
     ours = one("fuse, writeback", 2, b=1, contents="replicated", share_of_glusterfs=3, share_of_mine=4, disturbed=True)
     save(document("work", [ours, one("glusterfs", 6, rival=True), one("mine", 8, rival=True)]), tmp_path / "work.json")
     top = checkout(tmp_path / "top", "summary", "work")
-    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    assert build_figures(tmp_path, "--root", top).returncode == 0
     page = (top / "README.md").read_text()
     assert "| writing with `-o writeback` \\* | 3.00 |\n" in page
     assert "| qunfs, replicated contents, `-o writeback` \\* | 2.00 |\n| GlusterFS, three copies | 6.00 |\n" in page
     assert "mine" not in page + json.dumps(json.loads((top / "docs/figures/work.json").read_text())["results"])
-    assert script("build-figures", "--check", "--root", top).returncode == 0
+    assert build_figures("--check", "--root", top).returncode == 0
     (top / "README.md").write_text(page.replace("3.00", "3.50"))
-    assert "README.md differs" in script("build-figures", "--check", "--root", top).stderr
+    assert "README.md differs" in build_figures("--check", "--root", top).stderr
 
 
 @pytest.mark.parametrize("disturbed", [None, "fuse", "glusterfs", "passthrough", "directory"])
@@ -107,7 +125,7 @@ def test_the_summary_is_marked_where_either_side_of_a_ratio_was_disturbed(tmp_pa
     others = [one("glusterfs", rival=True), one("passthrough"), one("directory")]
     save(document("work", [ours, *others]), tmp_path / "work.json")
     top = checkout(tmp_path / "top", "summary")
-    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    assert build_figures(tmp_path, "--root", top).returncode == 0
     page = (top / "README.md").read_text()
     assert ("| writing \\* |" in page) == ("Other programs" in page) == (disturbed in ("fuse", "glusterfs"))
 
@@ -127,7 +145,7 @@ def test_the_summary_has_replicated_contents_with_fsync_except_in_its_last_row(t
     (kept := top / "docs/figures").mkdir()
     for part, records in {"work": work, "reading": reading, "mounts": mounts}.items():
         save(document("work", records), kept / f"{part}.json")
-    assert script("build-figures", "--root", top).returncode == 0
+    assert build_figures("--root", top).returncode == 0
     page = (top / "README.md").read_text()
     assert re.findall(r"\| (\d)\.00 \|", page) == list("12345")
     assert "local contents, one copy | 5.00 |" in page
@@ -139,7 +157,7 @@ def test_the_figures_name_their_commit_or_else_their_version(tmp_path, commit, n
     made = document("work", [record("work")])
     save(made | {"versions": made["versions"] | {"qunfs": "7.7.7", "commit": commit}}, tmp_path / "work.json")
     top = checkout(tmp_path / "top", "machine")
-    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    assert build_figures(tmp_path, "--root", top).returncode == 0
     assert re.findall(r"0123abcd|7\.7\.7", (top / "README.md").read_text()) == [named]
 
 
@@ -152,7 +170,7 @@ def test_a_table_has_its_command_and_names_its_commit_only_if_that_differs(tmp_p
         save(
             made | {"command": f"run-{part}", "versions": made["versions"] | {"commit": commit}}, kept / f"{part}.json"
         )
-    assert script("build-figures", "--root", top).returncode == 0
+    assert build_figures("--root", top).returncode == 0
     page = (top / "README.md").read_text()
     assert re.findall(r"aaaa|bbbb|run-\w+|cores", page) == ["cores", "aaaa", "run-nfs", "run-postmark", "bbbb"]
     assert re.findall(r"(\S+) times (\w+)", page) == [("3.0", "slower")] * len(NFS_US) + [("2.0", "faster")]
@@ -164,7 +182,7 @@ def test_each_machine_is_described_once(tmp_path):
     for part, processor in {"work": "aaaa", "nfs": "aaaa", "postmark": "bbbb"}.items():
         made = document(part, [record(part, files=1, transactions=10)])
         save(made | {"machine": made["machine"] | {"processor": processor}}, kept / f"{part}.json")
-    assert script("build-figures", "--root", top).returncode == 0
+    assert build_figures("--root", top).returncode == 0
     assert re.findall("aaaa|bbbb|machine 2", (top / "README.md").read_text()) == ["aaaa", "bbbb", *["machine 2"] * 2]
 
 
@@ -173,7 +191,7 @@ def test_the_comparison_with_pbft_states_losses_and_wins_and_has_its_plots(tmp_p
     runs = [record("counter", 1, 400), record("pbft", 1, 800), record("counter", 5, 300), record("pbft", 5, 100)]
     save(document("counter", runs), tmp_path / "counter.json")
     top = checkout(tmp_path / "top", "pbft_answers", "counter")
-    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    assert build_figures(tmp_path, "--root", top).returncode == 0
     page = (top / "README.md").read_text()
     assert re.findall(r"(\S+) times (\w+)", page) == [("4.1", "faster"), *[("2.0", "slower"), ("3.0", "faster")] * 2]
     assert re.findall(r"(\d+)%", page) == ["64", "17", *["75", "12"] * 2]
@@ -188,7 +206,7 @@ def test_attacks_are_marked_when_the_run_without_attackers_was_disturbed(tmp_pat
     ]
     save(document("attack", runs), tmp_path / "attack.json")
     top = checkout(tmp_path / "top", "attack")
-    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    assert build_figures(tmp_path, "--root", top).returncode == 0
     assert "| beside 1 attacking client, `b=1` \\* |" in (top / "README.md").read_text()
 
 
@@ -197,7 +215,7 @@ def test_the_plot_is_drawn_from_the_kept_results_and_says_if_they_were_disturbed
     top = checkout(tmp_path, "plot")
     (kept := top / "docs/figures").mkdir()
     save(document("levels", [record("counter", 0, disturbed=disturbed), record("counter", 1)]), kept / "levels.json")
-    assert script("build-figures", "--root", top).returncode == 0
+    assert build_figures("--root", top).returncode == 0
     assert ("Other programs" in (top / "README.md").read_text()) == disturbed
     assert ("disturbed" in (kept / "levels.svg").read_text()) == disturbed
 
@@ -214,7 +232,7 @@ def test_the_rows_with_faults_have_a_warning_unless_they_were_measured_in_turns(
     records = [record("counter", 0), record("counter", 1), record("counter", 1, fault="dead")]
     for faults in ({}, {"dead": series("healthy", "dead")}):
         save(document("levels", records, turns=series("healthy", "healthy") | {"faults": faults}), kept / "levels.json")
-        assert script("build-figures", "--root", top).returncode == 0
+        assert build_figures("--root", top).returncode == 0
         assert ("**Rely only" in (top / "README.md").read_text()) == (not faults)
 
 
@@ -236,7 +254,7 @@ def test_reading_is_shown_beside_both_peers_with_the_stale_opens_that_were_count
         save(document("work", made), tmp_path / f"{part}.json")
     save(document("work", [record("work", entries=10)]), tmp_path / "work.json")
     top = checkout(tmp_path / "top", "far", "opens", "summary")
-    assert script("build-figures", tmp_path, "--root", top).returncode == 0
+    assert build_figures(tmp_path, "--root", top).returncode == 0
     page = (top / "README.md").read_text()
     assert re.findall(r"\| (\d+) of 60 \|", page) == ["5", "57", "52", "0"]
     assert re.findall(r"(\w+) in (\d+) of 120", page) == [("qunfs", "10"), ("GlusterFS", "104"), ("MooseFS", "0")]
@@ -261,7 +279,7 @@ def test_many_mounts_can_be_renewed_alone_from_another_machine(tmp_path):
     ]
     made = document("creates", runs)
     save(made | {"machine": made["machine"] | {"processors": 999}}, tmp_path / "mounts.json")
-    ended = script("build-figures", tmp_path, "--keep", "--root", top)
+    ended = build_figures(tmp_path, "--keep", "--root", top)
     assert ended.returncode == 0, ended.stderr
     assert {path.name for path in kept.iterdir()} == {
         "work.json",
@@ -285,7 +303,7 @@ def test_the_everyday_jobs_can_be_renewed_alone_and_have_a_column_for_each_syste
     save(document("work", [record("work")]), kept / "work.json")
     made = document("work", [one("fuse", 1, 60, share_of_glusterfs=0.1), one("glusterfs", None, 6, rival=True)])
     save(made | {"machine": made["machine"] | {"processors": 999}}, tmp_path / "everyday.json")
-    ended = script("build-figures", tmp_path, "--keep", "--root", top)
+    ended = build_figures(tmp_path, "--keep", "--root", top)
     assert ended.returncode == 0, ended.stderr
     page = (top / "README.md").read_text()
     assert "| ms per rename | 60.0 | 6.00 |\n| geometric mean | speed, GlusterFS = 1 | 0.10 | 1.00 |\n" in page
@@ -301,7 +319,7 @@ def test_the_table_of_the_demo_is_recorded_and_shown_as_it_was_printed(tmp_path)
     table = (tmp_path / "out/demo.txt").read_text()
     assert (len(table.splitlines()), f"\n\n{table}" in ended.stdout) == (2, True)
     top = checkout(tmp_path / "top", "demo")
-    assert script("build-figures", tmp_path / "out", "--root", top).returncode == 0
+    assert build_figures(tmp_path / "out", "--root", top).returncode == 0
     assert f"```text\n{table}```\n" in (top / "README.md").read_text()
 
 
@@ -318,7 +336,7 @@ def test_a_run_beside_glusterfs_leaves_only_its_results(tmp_path):
     assert ended.returncode == 0, ended.stderr
     assert (list(place.iterdir()), processes_of(place), mounts.mounted_below(place)) == ([], [], [])
     top = checkout(tmp_path / "top", "machine", "summary", "work", "reading")
-    assert script("build-figures", tmp_path / "out", "--root", top).returncode == 0
+    assert build_figures(tmp_path / "out", "--root", top).returncode == 0
     page = (top / "README.md").read_text()
     assert (page.count("| GlusterFS, three copies"), page.count("| MooseFS, three copies")) == (2, 2)
     assert "| qunfs, no fsync" in page

@@ -2,7 +2,6 @@
 
 import errno
 import fcntl
-import json
 import os
 import shutil
 from concurrent.futures import ThreadPoolExecutor
@@ -28,6 +27,7 @@ from qunfs.protocol.model.quorum import threshold
 from qunfs.scan.walk import SUPERUSER
 from tests.resize.commands import killed_when, running
 from tests.support.clusters import ASYNC, mounted
+from tests.support.commands import reported
 from tests.support.disks import disk
 from tests.support.programs import done, eventually, needs_fuse, qunfs, said
 from tests.support.shelf import append, contents, shelf
@@ -42,7 +42,9 @@ def lose_the_copy(directory):
 
 
 def status(directory):
-    return json.loads(done("status", directory, "--json"))
+    code, told = reported("status", directory)
+    assert code == 0, told
+    return told
 
 
 @pytest.mark.full

@@ -1,7 +1,6 @@
 """These tests use snapshots as users do: through processes, mounts and upkeep."""
 
 import errno
-import json
 import os
 import re
 import subprocess
@@ -19,10 +18,11 @@ from qunfs.daemons import upkeep_run
 from qunfs.upkeep import schedule
 from tests.snapshots.processes import in_the_foreground, seen, up
 from tests.support.clusters import mounted
+from tests.support.commands import reported
 from tests.support.disks import disk
 from tests.support.nfs_caller import Caller, ok
 from tests.support.nfs_tcp import Link
-from tests.support.programs import done, eventually, qunfs, said
+from tests.support.programs import done, eventually, said
 from tests.support.prometheus import address_in, get
 from tests.support.rfc1813 import GUARDED
 from tests.support.snapshot_cluster import LARGE, SnapshotCluster, remove_all
@@ -50,7 +50,7 @@ async def by_nfs(server: subprocess.Popen, strange: bytes | None = None) -> byte
 
 
 def problems(made: Cluster) -> list[str]:
-    return json.loads(qunfs("status", made.directory, "--check", "--json", "--timeout", 60).stdout)["problems"]
+    return reported("status", made.directory, "--check", "--timeout", 60)[1]["problems"]
 
 
 @as_root

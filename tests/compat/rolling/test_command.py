@@ -13,6 +13,7 @@ from qunfs.host import processes
 from tests.compat.rolling import releases
 from tests.compat.rolling.releases import NUMBERS, THIS
 from tests.support.programs import eventually, needs_fuse
+from tests.support.upkeep_cluster import said_here
 
 pytestmark = pytest.mark.long
 
@@ -66,16 +67,16 @@ def test_a_cluster_with_an_older_protocol_starts_and_finishes_its_upgrade(reques
     path = c / "cluster.toml"
     path.write_text(line + path.read_text().replace("protocol = 12\n", ""))
     try:
-        THIS.said("up", c)
-        shown = told(THIS, c)
+        said_here("up", c)
+        shown = json.loads(said_here("upgrade", c, "--json"))
         assert (shown["protocol"], shown["unfinished"]) == (old.protocol, old.protocol < THIS.protocol)
-        assert "no faults" in THIS.said("fsck", c)
-        THIS.said("upgrade", c, "--finish")
-        shown = told(THIS, c)
+        assert "no faults" in said_here("fsck", c)
+        said_here("upgrade", c, "--finish")
+        shown = json.loads(said_here("upgrade", c, "--json"))
         assert (shown["protocol"], shown["unfinished"]) == (THIS.protocol, False)
-        assert "no faults" in THIS.said("fsck", c)
+        assert "no faults" in said_here("fsck", c)
     finally:
-        THIS.said("down", c)
+        said_here("down", c)
 
 
 def test_nothing_is_done_to_a_stopped_cluster(c, successor):

@@ -14,7 +14,8 @@ import pytest
 
 from qunfs.cluster import Cluster
 from qunfs.host import processes
-from tests.support.clusters import ASYNC, mounted, status, up
+from tests.support.clusters import ASYNC, mounted, up
+from tests.support.commands import reported, run_here
 from tests.support.programs import done, eventually, qunfs
 
 pytestmark = pytest.mark.full
@@ -22,6 +23,8 @@ pytestmark = pytest.mark.full
 
 FILES = 40
 """Made before the first disk is lost, and left alone."""
+PAUSE_S = 0.02
+"""Between two steps of the work that goes on.  A server takes much longer to start, so each stage meets steps."""
 
 
 class Work:
@@ -65,7 +68,7 @@ class Work:
 
     def run(self) -> None:
         try:
-            while not self._stop.is_set():
+            while not self._stop.wait(PAUSE_S):
                 self.step()
         except BaseException as error:
             self.error = error
@@ -103,6 +106,12 @@ def lose_disk(made: Cluster, server: int) -> None:
     shutil.rmtree(made.data_directory(server))
 
 
+def has_all_its_tolerance(made: Cluster) -> bool:
+    code, told = reported("status", made.directory)
+    assert code == 0, told
+    return told["faults_left"] == made.t
+
+
 def lose_all_disks(made: Cluster, mountpoint: Path) -> None:
     """As many at a time as the cluster stands, the next as soon as it says so."""
     for name in ("quiet", "busy"):
@@ -112,7 +121,7 @@ def lose_all_disks(made: Cluster, mountpoint: Path) -> None:
         quiet.step()
     with busy.going_on():
         for first in range(0, made.n, made.t):
-            eventually(lambda: status(made)["faults_left"] == made.t)
+            eventually(lambda: has_all_its_tolerance(made))
             before, losers = busy.steps, range(first, min(made.n, first + made.t))
             for server in losers:
                 lose_disk(made, server)
@@ -129,13 +138,13 @@ def lose_all_disks(made: Cluster, mountpoint: Path) -> None:
 
 
 def test_every_server_in_turn_loses_its_disk_and_nothing_is_lost(tmp_path: Path) -> None:
-    done("init", c := tmp_path / "c", "-b", "1")
+    run_here("init", c := tmp_path / "c", "-b", "1")
     with up(c, *ASYNC) as made, mounted(c, tmp_path / "m", lazily=True) as mountpoint:
         lose_all_disks(made, mountpoint)
 
 
 def test_more_lost_disks_than_the_cluster_stands_are_refused(tmp_path: Path) -> None:
-    done("init", c := tmp_path / "c", "-b", "1")
+    run_here("init", c := tmp_path / "c", "-b", "1")
     with up(c, *ASYNC) as made, mounted(c, tmp_path / "m", lazily=True) as mountpoint:
         (mountpoint / "f").write_text("kept")
         kept = made.data_directory(0).with_name("kept")

@@ -13,6 +13,7 @@ from qunfs.health.status_queries import ask
 from qunfs.host import processes
 from tests.support import clusters
 from tests.support.bundles import bundle_of, unpacked
+from tests.support.commands import run_here
 from tests.support.programs import done, eventually, stopped
 
 pytestmark = pytest.mark.full
@@ -37,7 +38,7 @@ with processes.registered(made, 5):
 @pytest.fixture
 def made(tmp_path: Path) -> Iterator[Cluster]:
     """Servers 0 to 4 run.  Server 5 has served without a word to them, and is stopped."""
-    done("init", tmp_path / "c", "-b", "1")
+    run_here("init", tmp_path / "c", "-b", "1")
     made = load(tmp_path / "c")
     with subprocess.Popen([sys.executable, "-c", UNANNOUNCED, made.directory, "--server", "5"]) as liar:
         try:

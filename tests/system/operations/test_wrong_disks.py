@@ -1,6 +1,5 @@
 """Real servers with late, swapped, old and deleted disks.  Four servers, of which one may fail."""
 
-import json
 import shutil
 import subprocess
 
@@ -11,6 +10,7 @@ from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support import disks
 from tests.support.clusters import ASYNC, running, started
+from tests.support.commands import reported
 from tests.support.files_as_found import files_in
 from tests.support.programs import done, eventually, qunfs
 
@@ -21,7 +21,7 @@ def await_problems(made, *expected):
     """Wait until the problems that ``status`` reports of single servers are these, apart from starting ones."""
 
     def found():
-        problems = json.loads(qunfs("status", made.directory, "--json").stdout)["problem_details"]
+        problems = reported("status", made.directory)[1]["problem_details"]
         ignored = ("REPLICA_STARTING", "LINK_BROKEN") if expected else ()
         return {
             (one["code"], one["server"]) for one in problems if one["server"] is not None and one["code"] not in ignored
