@@ -73,6 +73,18 @@ def all_go_on(workers):
             raise worker._error
 
 
+def evenly(round_of):
+    """Return the round with a worker's pause between all calls, so that few calls leave only short gaps."""
+
+    def slower(number):
+        for step in round_of(number):
+            yield step
+            time.sleep(PAUSE_S)
+            yield _SLEPT
+
+    return slower
+
+
 def bytes_of(number):
     return Random(number).randbytes(1 + number * 7919 % 40_000)
 

@@ -15,7 +15,7 @@ import tarfile
 from dataclasses import dataclass
 from pathlib import Path
 
-from qunfs.native import ROOT
+from qunfs.native import BUILDS, ROOT
 from tests.support.programs import qunfs
 
 ARCHIVE = Path(__file__).with_name("previous.tar.xz")
@@ -70,6 +70,9 @@ THIS = Release(ROOT)
 
 
 def previous(folder):
+    """Return the previous release.  It runs this checkout's compiled code if the digests of their sources agree."""
+    (builds := folder / BUILDS.relative_to(ROOT)).parent.mkdir(parents=True, exist_ok=True)
+    builds.symlink_to(BUILDS)
     return _unpacked(ARCHIVE, folder, "0.0.5+previous")
 
 

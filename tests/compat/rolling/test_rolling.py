@@ -115,7 +115,7 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
         undo.callback(lambda: [worker.end() for worker in workers.values()])
         workers |= {name: paced(load.files_in(top / name / f"of-{name}")) for name in MOUNTS}
         workers |= {
-            "nfs": load.Worker(nfs.files_in("of-nfs")),  # It never rests, so that each step meets a call.
+            "nfs": load.Worker(load.evenly(nfs.files_in("of-nfs"))),  # It never rests, so that each step meets a call.
             "lock": paced(load.kept_out_of(top / "new-back/held")),
         }
         (top / "old/shared").mkdir()
