@@ -47,6 +47,11 @@ RECORDED = (
 """The medium tier of these runs while calls are recorded."""
 NOT_RECORDED = ("fsck/test_cluster.py", "locks/test_mounts.py", "locks/test_ranges.py")
 """Files among those that are slow, or make their calls in other processes."""
+REPETITIVE = (
+    *("delegation/test_write_back_queue.py", "dump/test_lines.py", "locks/test_removed.py"),
+    *("nfs/test_cost.py", "nfs/test_round_trips.py"),
+)
+"""Slow files whose calls reach no branch and no result code that the others miss.  Only older protocols record them."""
 RECORDED_RESIZES = ("resize/test_objects.py",)
 """Run only in protocols that can resize. In earlier ones, their updates would wait forever."""
 DEFINES_BYTES = re.compile(r"Struct\(|struct\.pack|^_?(\w+_)?(FORMAT|MAGIC)\b|CREATE TABLE", re.MULTILINE)
@@ -139,11 +144,11 @@ def test_arguments_of_all_kinds_reach_every_method():
     assert reached == set(ARGUMENTS)
 
 
-def record(protocol, calls):
+def record(protocol, calls, left_out=()):
     """Record today's tests in a released protocol.  Those that need a later one fail, which does not matter."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST", "QUNFS_TEST"))}
     words = ["-p", "tests.compat.rolling.recording", "-p", "no:cacheprovider", "--medium", "-q", "--tb=no"]
-    words += [f"--ignore=tests/{one}" for one in NOT_RECORDED]
+    words += [f"--ignore=tests/{one}" for one in (*NOT_RECORDED, *left_out)]
     tests = RECORDED + (RECORDED_RESIZES if protocol >= RESIZING else ())
     ended = subprocess.run(
         [sys.executable, "-m", "pytest", *words, *(f"tests/{one}" for one in tests)],
@@ -158,7 +163,7 @@ def record(protocol, calls):
 
 @pytest.fixture(scope="module")
 def recorded(previous, tmp_path_factory):
-    return record(previous.protocol, tmp_path_factory.mktemp("recorded") / "calls")
+    return record(previous.protocol, tmp_path_factory.mktemp("recorded") / "calls", REPETITIVE)
 
 
 def replayed(release, calls):
