@@ -13,7 +13,7 @@ from qunfs.cluster import Cluster, Times, config_updates
 from qunfs.health.status_queries import ask
 from qunfs.host import processes
 from tests.support.clusters import ASYNC, running, status
-from tests.support.commands import fits
+from tests.support.commands import fits, run_here
 from tests.support.disks import disk
 from tests.support.programs import done, eventually, qunfs, said
 
@@ -49,11 +49,11 @@ def mountpoint(tmp_path: Path) -> Iterator[Path]:
     qunfs("umount", tmp_path / "m", "-z")
 
 
-@pytest.mark.long(cases=["0"])
+@pytest.mark.long(cases=["1"])
 @pytest.mark.parametrize("b", [0, 1])
 def test_room_comes_back_while_a_mount_works_on(tmp_path, mountpoint, b):
     with running(tmp_path / "c", b=b, times=Times(bury_after_s=1)) as made:
-        done("mount", made.directory, mountpoint)
+        run_here("mount", made.directory, mountpoint)
         fill_and_thin(mountpoint)
         time.sleep(1)
         before, pids = [on_disk(made, s) for s in range(made.n)], [one["pid"] for one in ask(made, None)]
@@ -81,22 +81,22 @@ def test_room_comes_back_while_a_mount_works_on(tmp_path, mountpoint, b):
         assert sum(row["tombstones"] for row in outcome["replicas"]) >= (FILES - KEPT) * made.quorums.q
         assert outcome["bytes_freed"] == sum(row["bytes_freed"] for row in outcome["replicas"])
 
-        done("umount", mountpoint)
+        run_here("umount", mountpoint)
         processes.stop(made, range(made.n))
         processes.start_and_wait(made, range(made.n), ASYNC)
         done("fsck", made.directory)
-        done("mount", made.directory, mountpoint)
+        run_here("mount", made.directory, mountpoint)
         assert is_whole(mountpoint)
         assert written
         assert set(written) < {path.name for path in mountpoint.iterdir()}
-        done("umount", mountpoint)
+        run_here("umount", mountpoint)
 
 
 @pytest.mark.long
 def test_what_was_just_removed_waits_until_the_times_are_shortened(tmp_path, mountpoint):
     """And then it is buried, and the room given back, without anybody asking."""
     with running(tmp_path / "c", b=0) as made:
-        done("mount", made.directory, mountpoint)
+        run_here("mount", made.directory, mountpoint)
         fill_and_thin(mountpoint, 2 * FILES)
         text = done("compact", made.directory)
         assert f"not yet tombstones: up to {2 * FILES - KEPT} removed objects" in text
@@ -110,7 +110,7 @@ def test_what_was_just_removed_waits_until_the_times_are_shortened(tmp_path, mou
         assert (told["tombstones"], told["dead_objects"]) == (2 * FILES - KEPT, 0)
         assert told["bytes_on_disk"] < before - (2 * FILES - KEPT) * BALLAST * 3 / 4
         assert is_whole(mountpoint)
-        done("umount", mountpoint)
+        run_here("umount", mountpoint)
 
 
 @pytest.mark.long
