@@ -99,7 +99,7 @@ def pytest_sessionstart() -> None:
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> Generator[None, int, int]:
     """Beyond the quick tier, add workers to use the time that tests spend waiting for timers."""
     processors = yield
-    return processors * 3 // 2 if config.option.tier else processors
+    return processors + min(processors, 2) if config.option.tier else processors
 
 
 def ports_of(worker: int, workers: int) -> str:
