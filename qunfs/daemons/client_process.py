@@ -209,6 +209,7 @@ async def await_quorum(
 ) -> None:
     """Read the root directory before serving, so that a mount without a quorum fails instead of hanging."""
     fork_check.take(core.cluster)
+    core.follow_clocks()  # Otherwise only close(2) would fail for a wrong clock, which many programs ignore.
     uid, gid = os.getuid(), os.getgid()
     try:
         status = await read_root(core, service, Credentials(uid, gid), seconds, partial(announce, WAITING))

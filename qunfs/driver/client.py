@@ -23,7 +23,7 @@ from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.client.update_round import credible
-from qunfs.protocol.model.errors import Moved, NoRoom
+from qunfs.protocol.model.errors import Moved, NoRoom, ahead_or_behind
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.messages import Chore, Reply, StatusQuery, StatusReply, Watch
 from qunfs.protocol.model.operation import SESSION_BYTES, Answer, Call, Credentials, Registry
@@ -76,6 +76,16 @@ class QuClient(ClientNetworkDriver[Client]):
     def _log_overtaking(self, holder: int, why: str) -> None:
         name = next((client.name for client in self._cluster.clients if client.index == holder), f"number {holder}")
         log.warning("a mount of client %s %s; going ahead without any changes that it has queued", name, why)
+
+    def follow_clocks(self) -> None:
+        """Give this whole process the replicas' time once they refuse its own, instead of raising WrongClock."""
+
+        def set_clock(now_ns: int) -> None:
+            off = ahead_or_behind((time.time_ns() - now_ns) / 1e9)
+            log.warning("this machine's clock is %s those of the replicas: using their time until you set it", off)
+            WALL.follow(now_ns)
+
+        self._client.follow_clocks(set_clock)
 
     @property
     def volume(self) -> int:

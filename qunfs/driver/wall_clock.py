@@ -9,6 +9,8 @@ _TICK_NS: Final = 10_000_000
 """The longest Linux clock tick.  A time further ahead is from another client, or this clock was set back."""
 _STEPS_MAX_NS: Final = 100_000
 """Maximum amount by which ``catch_up`` advances the clock.  Within a tick, each change adds 1 ns to a ctime."""
+_AGREED_NS: Final = 5_000_000_000
+"""Difference from the replicas' time below which the machine's clock counts as corrected."""
 
 
 class WallClock:
@@ -17,11 +19,23 @@ class WallClock:
     def __init__(self) -> None:
         self._last = 0
         """The latest time that was handed out, or caught up with, ahead of the kernel's clock."""
+        self._booted = 0
+        """The time of the machine's start by the replicas' clocks, or 0 while its own clock is used."""
 
     def now(self) -> int:
         """Return the nanoseconds since 1970.  Calls within one tick may return the same value."""
         now = time.clock_gettime_ns(_CLOCK_REALTIME_COARSE)
+        if self._booted:
+            followed = self._booted + time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+            if abs(followed - now) > _AGREED_NS:
+                now = followed
+            else:
+                self._booted = 0
         return self._last if now < self._last <= now + _TICK_NS else now
+
+    def follow(self, now: int) -> None:
+        """Count on from the time ``now``, until the machine's clock has been set to agree."""
+        self._booted = now - time.clock_gettime_ns(time.CLOCK_BOOTTIME)
 
     def catch_up(self, moment: int) -> None:
         """Advance the clock to ``moment``, a time that the replicas have set, if that is only slightly ahead."""

@@ -231,7 +231,7 @@ def skewed_clocks(status: ClusterStatus) -> dict[int | None, str]:
     """Return a description of each skewed clock, by replica.  The key None stands for this machine."""
     usual, found = status.clock_ahead_s, dict[int | None, str]()
     if abs(usual) > WORTH_TELLING_S:
-        refused = "; replicas refuse what is changed from here" if abs(usual) > REFUSED_S else ""
+        refused = "; only mounts and NFS servers can make changes from here" if abs(usual) > REFUSED_S else ""
         found[None] = f"this machine's clock is {ahead_or_behind(-usual)} those of the replicas{refused}"
     for server, off in status.clocks_off_s.items():
         if abs(off) > WORTH_TELLING_S:

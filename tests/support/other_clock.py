@@ -1,4 +1,7 @@
-"""Run ``qunfs`` with a wall clock that is ahead by $TEST_CLOCK_AHEAD_S seconds."""
+"""Run ``qunfs`` with a wall clock that is ahead by $TEST_CLOCK_AHEAD_S seconds.
+
+If that is a path, a symbolic link there has the seconds as its target, and may be replaced at any time.
+"""
 
 import os
 import time
@@ -8,11 +11,14 @@ AHEAD_S = "TEST_CLOCK_AHEAD_S"
 
 def shift() -> None:
     """Patch the ``time`` module so that this process sees the shifted wall clock."""
-    ahead_ns = int(os.environ[AHEAD_S]) * 1_000_000_000
-    time_ns, clock_gettime_ns = time.time_ns, time.clock_gettime_ns
-    time.time_ns = lambda: time_ns() + ahead_ns
+    given, time_ns, clock_gettime_ns = os.environ[AHEAD_S], time.time_ns, time.clock_gettime_ns
+
+    def ahead_ns() -> int:
+        return int(os.readlink(given) if given.startswith("/") else given) * 1_000_000_000
+
+    time.time_ns = lambda: time_ns() + ahead_ns()
     time.time = lambda: time.time_ns() / 1e9
-    time.clock_gettime_ns = lambda clock: clock_gettime_ns(clock) + ahead_ns
+    time.clock_gettime_ns = lambda clock: clock_gettime_ns(clock) + ahead_ns() * (clock != time.CLOCK_BOOTTIME)
 
 
 if __name__ == "__main__":

@@ -130,6 +130,8 @@ class ClientContext:
     """The read leases from the present servers, once the client has tried to use one."""
     last_update_ns: int = 0
     """Clock time at which the latest update began."""
+    set_clock: Callable[[int], None] | None = None
+    """Function that replaces a wrong ``wall_ns`` with the replicas' time.  Without it, updates raise WrongClock."""
 
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
         """Return a pause of randomised exponential length, multiplied by ``stretch``.

@@ -298,6 +298,15 @@ class Client:
         """Set the callback for operations that stop waiting for a lease holder.  It gets the holder and the reason."""
         self._context.on_overtaking = callback
 
+    def follow_clocks(self, set_clock: Callable[[int], None]) -> None:
+        """Use the replicas' time when they refuse ours.  ``set_clock`` gets it, and must correct later ``wall_ns``."""
+
+        def follow(wall_ns: int) -> None:
+            self.wall_ns = wall_ns
+            set_clock(wall_ns)
+
+        self._context.set_clock = follow
+
     def is_waiting_for_holder(self, now: float) -> bool:
         """Return whether an operation has recently polled another client's lease.  Such a wait has its own timeout."""
         return now < self._context.polled_lease_at + WAIT_S

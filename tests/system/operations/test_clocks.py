@@ -5,6 +5,7 @@ import json
 import os
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -43,7 +44,7 @@ def test_who_is_off_is_judged_by_most(made: Cluster) -> None:
     ]
     assert complaints(status_of(made, *[-700.0] * 6)) == [
         "this machine's clock is 700 s ahead of those of the replicas; "
-        "replicas refuse what is changed from here: set it"
+        "only mounts and NFS servers can make changes from here: set it"
     ]
 
 
@@ -58,7 +59,7 @@ def test_a_wrong_clock_and_a_silent_replica_are_two_faults(made: Cluster) -> Non
 
 
 @contextmanager
-def ahead(seconds: int) -> Iterator[None]:
+def ahead(seconds: int | Path) -> Iterator[None]:
     """What is started within the block has another clock."""
     finds_tests = os.pathsep.join([os.fspath(ROOT), *os.environ.get("PYTHONPATH", "").split(os.pathsep)])
     with pytest.MonkeyPatch.context() as patch:
@@ -95,23 +96,67 @@ def test_commands_name_the_clock(one_ahead: Cluster, tmp_path: Path) -> None:
         qunfs("umount", tmp_path)
 
 
-@needs_fuse
-def test_a_client_that_is_out_of_bounds_is_told_so(one_ahead: Cluster, tmp_path: Path) -> None:
-    assert qunfs("up", one_ahead.directory, "--durability", "async").returncode == 0
-    command = [sys.executable, "-m", OTHER_CLOCK, "mount", one_ahead.directory, tmp_path, "--client=client-2", "-f"]
-    with ahead(-1200):
+@contextmanager
+def mounted_with_clock(made: Cluster, at: Path, clock: int | Path, *options: str) -> Iterator[list[str]]:
+    """Mount with another clock, and yield the lines of the mount's log.  The list is complete after the block."""
+    with ahead(clock):
+        command = [sys.executable, "-m", OTHER_CLOCK, "mount", made.directory, at, "-f", *options]
         mount = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
     said = []
     try:
         while not said or not said[-1].startswith("ready"):
             said.append(mount.stderr.readline())
             assert said[-1], "".join(said)
-        assert f"{OFF}; replicas refuse what is changed from here: set it\n" in said
-        with pytest.raises(OSError, match="Timer expired") as refused:
-            (tmp_path / "new").mkdir()
-        assert refused.value.errno == errno.ETIME
-        assert os.listdir(tmp_path) in ([], ["made"])
+        yield said
     finally:
-        qunfs("umount", tmp_path)
-        rest = mount.communicate(timeout=PATIENCE_S)[1]
-    assert f"mkdir: {OFF}: set it" in rest
+        ended = qunfs("umount", at)
+        said += mount.communicate(timeout=PATIENCE_S)[1].splitlines()
+    assert ended.returncode == 0, (ended.stderr, said)
+
+
+@needs_fuse
+def test_a_client_that_is_out_of_bounds_is_told_so(one_ahead: Cluster, tmp_path: Path) -> None:
+    assert qunfs("up", one_ahead.directory, "--durability", "async").returncode == 0
+    with mounted_with_clock(one_ahead, tmp_path, -1200, "--client=client-2") as said:
+        assert any(line.startswith(OFF) for line in said)
+        began = time.time()
+        (tmp_path / "new").mkdir()
+        assert began - 60 < (tmp_path / "new").stat().st_mtime < time.time() + 60
+    assert any("using their time" in line for line in said)
+
+
+@needs_fuse
+def test_calls_fail_if_no_time_suits_a_quorum(tmp_path: Path) -> None:
+    made = cluster.create(tmp_path / "c", b=0, t=1)
+    with ExitStack() as stack:
+        for server in range(made.n):
+            with ahead(3600 * server):
+                stack.enter_context(clusters.started(made, [server], module=f"{OTHER_CLOCK} serve"))
+        m = stack.enter_context(clusters.mounted(made.directory, tmp_path / "m"))
+        with pytest.raises(OSError, match="Timer expired") as refused:
+            (m / "new").mkdir()
+        assert refused.value.errno == errno.ETIME
+
+
+@needs_fuse
+@pytest.mark.full(cases=["replicated-rw"])
+@pytest.mark.parametrize("option", ["rw", "writeback"])
+@pytest.mark.parametrize("contents", ["replicated", "local"])
+def test_no_line_is_lost_while_the_clock_jumps(tmp_path: Path, contents: str, option: str) -> None:
+    def set_clock(ahead_s: int) -> None:
+        (tmp_path / "next").symlink_to(str(ahead_s))
+        (tmp_path / "next").replace(tmp_path / "clock")
+
+    jumps_s = (0, -3600, 0, 3600, 0, -700, -30 * 86400, 400 * 86400, 700, 0)
+    lines = [f"{number} {again}" for number in range(len(jumps_s)) for again in range(2)]
+    (m := tmp_path / "m").mkdir()
+    set_clock(0)
+    with clusters.running(tmp_path / "c", contents=contents) as made:
+        with mounted_with_clock(made, m, tmp_path / "clock", "-o", option):
+            for number, line in enumerate(lines):
+                set_clock(jumps_s[number // 2])
+                subprocess.run(["sh", "-ec", f"echo {line} >>log; echo {line} >{number}"], cwd=m, check=True)
+        with clusters.mounted(made.directory, m):
+            assert (m / "log").read_text().splitlines() == lines
+            assert [(m / str(number)).read_text().strip() for number in range(len(lines))] == lines
+            assert max(path.stat().st_mtime for path in m.iterdir()) < time.time() + 60

@@ -1,0 +1,28 @@
+"""Broken use of the replicas' time."""
+
+from qunfs.protocol.client import update
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import returns
+
+WHERE = "docs/internals/protocol.md, the replicas' time"
+TESTS = "tests/protocol/client/test_wrong_clock.py::test_"
+
+
+@mutant("a client takes the replicas' time", WHERE, f"{TESTS}an_update_runs_once_with_the_time_of_the_replicas")
+def wrong_clocks_are_kept() -> None:
+    """Lines that a shell appends are lost."""
+    returns(update._take_time_of_replicas, None)
+
+
+@mutant("the time lies between correct clocks", WHERE, f"{TESTS}a_liar_does_not_choose_the_time")
+def any_replica_sets_the_time() -> None:
+    """A liar keeps a client's clock wrong."""
+    returns(update._is_between_correct, True)
+
+
+@mutant(
+    "other replies agree with the client", WHERE, f"{TESTS}a_minority_of_wrong_servers_does_not_move_a_right_client"
+)
+def only_refusals_tell_the_time() -> None:
+    """One wrong server too many moves the clocks of all mounts."""
+    returns(update.servers_of, [], inside=update._take_time_of_replicas)
