@@ -14,7 +14,8 @@ def down(directory: ClusterDirectory) -> None:
     Each replica gets SIGTERM, and SIGKILL after ten seconds.  Replicas with systemd units are stopped through systemd.
     Mounts stay mounted, and their operations wait for the replicas.
 
-    It works even after DIR has been moved.  Running it on a copy of DIR does not stop the original's replicas.
+    It works even after DIR has been moved or deleted.  Running it on a copy of DIR does not stop the original's
+    replicas.
 
     \b
     Example:
@@ -23,9 +24,14 @@ def down(directory: ClusterDirectory) -> None:
     Exit codes: 0 all stopped, 1 a replica could not be stopped, 2 wrong usage.
     """
     from qunfs.admin.servers import stop_upkeep
-    from qunfs.cluster import load
-    from qunfs.host import mounts, systemd_units
+    from qunfs.base.paths import absolute
+    from qunfs.cluster import FILE_NAME, load
+    from qunfs.host import mounts, processes, systemd_units
 
+    if deleted := processes.stop_deleted(absolute(directory)):
+        say(f"{counted(deleted, 'replica')} of a deleted directory stopped")
+        if not (directory / FILE_NAME).exists():
+            return
     cluster = load(directory)
     stop_upkeep(cluster)
     stopped = systemd_units.stop(cluster, range(cluster.n))

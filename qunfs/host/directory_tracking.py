@@ -46,6 +46,12 @@ def holds(pid: int, run: Path) -> bool | None:
     return verdict
 
 
+def holds_deleted(pid: int, run: Path) -> bool:
+    """Return whether a process holds a run directory that was deleted from this path."""
+    deleted = os.path.realpath(run) + _DELETED
+    return any(target == deleted for _, target in open_files(pid))
+
+
 def open_files(pid: int) -> Iterator[tuple[str, str]]:
     """Yield (link, target) for each entry of /proc/PID/fd, or nothing if the process is gone or another user's."""
     with contextlib.suppress(OSError), os.scandir(f"/proc/{pid}/fd") as links:

@@ -326,14 +326,35 @@ def stop(cluster: "Cluster", servers: Sequence[int], seconds_max: float = STOP_S
     Return a map from each replica that was running to whether it needed SIGKILL.
     """
     running = {server: pid for server in servers if (pid := request_stop(cluster, server)) is not None}
-    stuck = wait_gone(list(running.values()), seconds_max)
+    stuck = _wait_or_kill(list(running.values()), seconds_max)
+    for server, pid in running.items():
+        _remove_pid_file(cluster, server, pid)
+    return {server: pid in stuck for server, pid in running.items()}
+
+
+def stop_deleted(directory: Path) -> int:
+    """Stop the replicas whose cluster directory was deleted from this path, with their pid files.  Return how many."""
+    pids = [
+        pid
+        for pid in map(int, filter(str.isdecimal, os.listdir("/proc")))
+        if "serve" in (words := arguments_of(pid))
+        and any(word.partition("=")[0] == "--server" for word in words)
+        and directory_tracking.holds_deleted(pid, directory / "run")
+    ]
+    for pid in pids:
+        send_signal(pid, signal.SIGTERM)
+    _wait_or_kill(pids, STOP_SECONDS_MAX)
+    return len(pids)
+
+
+def _wait_or_kill(pids: Sequence[int], seconds_max: float) -> list[int]:
+    """Wait for processes to exit, kill those that have not after ``seconds_max``, and return the latter."""
+    stuck = wait_gone(pids, seconds_max)
     for pid in stuck:
         send_signal(pid, signal.SIGKILL)
     if wait_gone(stuck, STOP_SECONDS_MAX):
         raise LocalError(f"processes {stuck} survive SIGKILL: they wait for the disk; try again when it answers")
-    for server, pid in running.items():
-        _remove_pid_file(cluster, server, pid)
-    return {server: pid in stuck for server, pid in running.items()}
+    return stuck
 
 
 def request_stop(cluster: "Cluster", server: int) -> int | None:
