@@ -13,7 +13,7 @@ from urllib.parse import quote, unquote_to_bytes
 
 from qunfs.base.formatting import counted
 from qunfs.base.paths import absolute
-from qunfs.host import mounts, processes
+from qunfs.host import directory_tracking, mounts, processes
 from qunfs.host.processes import followed
 from qunfs.protocol.model.errors import LocalError
 
@@ -69,6 +69,11 @@ def folder_named_at(mountpoint: Path) -> Path | None:
     """Return a mount's local data directory, or None.  Its source in the mount table names that or the cluster's."""
     mountpoint = followed(mountpoint)
     source = mounts.source_at(mountpoint) or ""
+    if source.startswith((_SOURCE, "/")):  # The folder may have been moved, but a running mount has its lock open.
+        for pid in mounts.daemons_of(mountpoint):
+            for _, target in directory_tracking.open_files(pid):
+                if target.endswith("/store"):
+                    return Path(target).parent
     if source.startswith(_SOURCE):
         return Path(os.fsdecode(unquote_to_bytes(source.removeprefix(_SOURCE))))
     if not os.path.isabs(source):

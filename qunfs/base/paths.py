@@ -55,6 +55,19 @@ def sync_directory(directory: Path, *, names_only: bool = False) -> None:
         os.close(opened)
 
 
+@contextlib.contextmanager
+def pinned(directory: Path) -> Iterator[Path]:
+    """Yield a path that leads to this directory even if it is moved, and never to one that takes its place.
+
+    Resolve the path for messages.  Its ``parent`` is meaningless.  Raises OSError.
+    """
+    opened = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        yield Path(f"/proc/self/fd/{opened}")
+    finally:
+        os.close(opened)
+
+
 def give_to_owner(path: Path) -> None:
     """If running as root, chown a path to the owner of its parent directory, whose processes need to use it."""
     if os.geteuid() == 0:

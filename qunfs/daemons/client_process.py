@@ -7,7 +7,7 @@ import os
 import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -17,7 +17,8 @@ import trio
 from qunfs.admin.session import cancel_on_signal, read_root
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import in_words
-from qunfs.cluster import FILE_NAME, Cluster, fork_check
+from qunfs.base.paths import pinned
+from qunfs.cluster import FILE_NAME, Cluster, fork_check, load
 from qunfs.cluster.credentials import missing_volume
 from qunfs.daemons.config_versions import ConfigVersionTracker
 from qunfs.daemons.mount_reports import FAILED, WAITING
@@ -137,6 +138,7 @@ async def _keep_local_record(
     shown, recorded, share_at, volume = None, True, 0.0, core.volume
     versions, logged = ConfigVersionTracker(core), set[tuple[int, Ground, bool]]()
     while True:
+        _follow_move(directory_tracking.now(cluster.run_directory).parent, core, blocks)
         findings = await versions.judged(core.findings())
         findings += (of_block_servers := _against_block_servers(core, blocks))
         waiting, statistics = core.waiting(), core.statistics()
@@ -149,6 +151,8 @@ async def _keep_local_record(
         record = own()
         now = dataclasses.replace(
             record,
+            contents=_moved(record.contents, cluster.directory, core.cluster.directory),
+            log=_moved(record.log, cluster.directory, core.cluster.directory),
             waiting=waiting,
             statistics={**statistics, **record.statistics},
             suspects=suspects,
@@ -176,15 +180,30 @@ async def _keep_local_record(
         await trio.sleep(RECORD_SECONDS)
 
 
+def _follow_move(directory: Path, *clients: "QuClient | BlockClient | None") -> None:
+    """Make clients take cluster.toml and their keys from the present place of the cluster's directory."""
+    for client in clients:
+        if client is not None and os.path.realpath(client.cluster.directory) != os.path.realpath(directory):
+            with suppress(LocalError, OSError):  # It may have been moved again, or deleted.
+                if load(directory).identity == client.cluster.identity:
+                    client.take_over(dataclasses.replace(client.cluster, directory=directory))
+
+
+def _moved(path: str, old: Path, new: Path) -> str:
+    """Return where a path is now, after the directory ``old`` may have been moved to ``new``."""
+    return str(new / Path(path).relative_to(old)) if Path(path).is_relative_to(old) else path
+
+
 async def keep_folder_clean(core: "QuClient", folder: Path) -> None:
     """Periodically delete the local contents of files that other clients have removed.
 
     The import is delayed, so that it does not slow down start-up.
     """
-    await trio.sleep(minute_or(core.cluster.times.gc_every_s))
-    from qunfs.upkeep.local_garbage import keep_clean
+    with suppress(FileNotFoundError), pinned(folder) as held:  # The folder may have been moved just now.
+        await trio.sleep(minute_or(core.cluster.times.gc_every_s))
+        from qunfs.upkeep.local_garbage import keep_clean
 
-    await keep_clean(core, folder)
+        await keep_clean(core, held)
 
 
 async def tell_counts(throttle: Throttle) -> None:

@@ -138,9 +138,9 @@ async def _run(request: NfsRequest, access: ExportChecker, throttle: Throttle) -
         with contextlib.closing(await _contents(request)) as store:
             async with (
                 block_access(request.cluster, request.client) as (blocks, block_store),
-                writing_back(core, mode, request.contents, store.identity, outbox_of(core, block_store)) as write_back,
+                writing_back(core, mode, store.pinned, store.identity, outbox_of(core, block_store)) as write_back,
                 store.serving(),
-                replicating(block_store, request.contents, write_back.outbox) as replication,
+                replicating(block_store, store.pinned, write_back.outbox) as replication,
                 server_locks(
                     service, client.index, store, partial(FileData, gathering=write_back, replication=replication)
                 ) as locks,
@@ -148,7 +148,7 @@ async def _run(request: NfsRequest, access: ExportChecker, throttle: Throttle) -
                 await write_back.recover(service, store)
                 own = Credentials(os.getuid(), os.getgid())
                 callbacks, who = Callbacks(request.host, PORTMAP_PORT), credentials_of(client)
-                manager = LockManager(locks.locker, who, request.contents, callbacks, request.grace_seconds)
+                manager = LockManager(locks.locker, who, store.pinned, callbacks, request.grace_seconds)
                 server = NfsServer(locks.service, access, locks.data, own, _bounds(), manager)
                 await _serve(request, server, partial(_maintain, request, core, server, blocks))
 

@@ -40,16 +40,16 @@ async def keep_clean(core: QuClient, folder: Path) -> None:
     """Run :func:`collect` every ``gc_every`` until cancelled.  Log failures and continue."""
     failed = 0.0
     while True:
-        times = core.cluster.times
+        times, shown = core.cluster.times, await trio.Path(folder).resolve()
         try:
             # The clock may have been set back.
             is_due = abs(time.time() - max(failed, _last_run_end(folder))) >= times.gc_every_s
             if is_due and (deleted := await collect(core, folder, times.gc_grace_s)):
-                log.info("%s: deleted the contents of %d files that others have removed", folder, deleted)
+                log.info("%s: deleted the contents of %d files that others have removed", shown, deleted)
         except* (QunfsError, OSError) as errors:
             failed = time.time()
             log.warning(
-                "%s: cannot delete the contents of files that others have removed: %s", folder, errors.exceptions[0]
+                "%s: cannot delete the contents of files that others have removed: %s", shown, errors.exceptions[0]
             )
         await trio.sleep(minute_or(times.gc_every_s))
 

@@ -43,6 +43,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from qunfs.base.paths import pinned
 from qunfs.nfs.types import fattr3
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.background_free import NO_ROOM, BackgroundFreer
@@ -81,19 +82,23 @@ class ContentStore:
 
         ``admit`` is called with the lock held, before any file is changed, and may raise to reject the folder.
         """
-        try:
-            for name in ("data", "spare"):
-                (folder / name).mkdir(mode=0o700, parents=True, exist_ok=True)
-            self._lock_fd = os.open(folder / "store", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _PLAIN_MODE)
-        except OSError as error:
-            raise LocalError(f"contents folder {folder} cannot be used: {error.strerror}") from error
-        try:
+        with contextlib.ExitStack() as stack:
+            try:
+                folder.mkdir(parents=True, exist_ok=True)
+                self.pinned: Final = stack.enter_context(pinned(folder))
+                """The path to use for all I/O until :meth:`close`, because the folder may be moved meanwhile."""
+                for name in ("data", "spare"):
+                    (self.pinned / name).mkdir(mode=0o700, exist_ok=True)
+                self._lock_fd = os.open(self.pinned / "store", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _PLAIN_MODE)
+            except OSError as error:
+                raise LocalError(f"contents folder {folder} cannot be used: {error.strerror}") from error
+            stack.callback(os.close, self._lock_fd)
             self._take_lock(folder)
             admit()
             self.identity: Final = self._read_identity(folder)
             self.folder: Final = folder
-            self._data = os.fspath(folder / "data")
-            self._spare = os.fspath(folder / "spare")
+            self._data = os.fspath(self.pinned / "data")
+            self._spare = os.fspath(self.pinned / "spare")
             self._spares = self._count_spares()
             self._spares_lock = threading.Lock()
             """Lock for the set of emptied files kept for reuse, which the background freeing thread also adds to."""
@@ -101,11 +106,9 @@ class ContentStore:
             self._numbers = count()
             self.freeing: Final = BackgroundFreer()
             self._was_read_only = False
-            self.cuts: Final = PowerCuts(folder)
-            self.syncing: Final = SyncTracker(folder, self._path, self.cuts)
-        except BaseException:
-            os.close(self._lock_fd)
-            raise
+            self.cuts: Final = PowerCuts(self.pinned)
+            self.syncing: Final = SyncTracker(self.pinned, self._path, self.cuts)
+            self._descriptors = stack.pop_all()
 
     @contextlib.asynccontextmanager
     async def serving(self) -> AsyncIterator[None]:
@@ -301,7 +304,7 @@ class ContentStore:
 
     def close(self) -> None:
         """Release the folder's lock, so that another mount can use it."""
-        os.close(self._lock_fd)
+        self._descriptors.close()
 
 
 def _is_plain(status: os.stat_result) -> bool:

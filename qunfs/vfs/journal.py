@@ -49,6 +49,11 @@ class JournalFile:
         self._fd: int | None = None
         self._is_sealed = False
 
+    @property
+    def _shown(self) -> str:
+        """The journal's present path, for messages."""
+        return os.path.realpath(self._path)
+
     def backlog(self) -> Backlog:
         """Load the queue of updates that an earlier mount left.  Raises LocalError."""
         try:
@@ -56,17 +61,17 @@ class JournalFile:
         except FileNotFoundError:
             return Backlog(self)
         except OSError as error:
-            raise LocalError(f"{self._path} cannot be read: {error.strerror}") from error
+            raise LocalError(f"{self._shown} cannot be read: {error.strerror}") from error
         line = _EARLIER_FORMATS.sub(FORMAT, line)
         if line.startswith(_KIND) and not line.startswith(FORMAT):
-            raise LocalError(f"{self._path} was made by another release of qunfs: mount once with that release")
+            raise LocalError(f"{self._shown} was made by another release of qunfs: mount once with that release")
         self._is_sealed = line == FORMAT + _SEALED
         if not self._is_sealed and (line != FORMAT + boot_id().encode() or PowerCuts(self._path.parent).is_new):
             if not _UNSYNCED.fullmatch(line):
                 raise self._damaged()
             log.warning(
                 "%s is from before the machine restarted or its disk was mounted: the last changes may be lost",
-                self._path,
+                self._shown,
             )
             return Backlog(self)
         records = self._records(data)
@@ -76,7 +81,7 @@ class JournalFile:
             raise self._damaged() from error
 
     def _damaged(self) -> LocalError:
-        return LocalError(f"{self._path} is damaged: remove it to discard the last changes of its mount")
+        return LocalError(f"{self._shown} is damaged: remove it to discard the last changes of its mount")
 
     def _records(self, data: bytes) -> list[bytes]:
         """Parse and verify the records.  Drop an incomplete last record, which was never acknowledged."""
@@ -122,7 +127,7 @@ class JournalFile:
                 sync_directory(self._path.parent)
             self._is_sealed = seal
         except OSError as error:
-            log.warning("%s cannot be written: %s", self._path, error.strerror)
+            log.warning("%s cannot be written: %s", self._shown, error.strerror)
             return False
         return True
 

@@ -126,7 +126,9 @@ class PowerCuts:
             pass
         except (OSError, ValueError, TypeError, LookupError) as error:
             log.warning(
-                "%s cannot be read (%s): files cut short by a power cut will count as damaged", self._path, error
+                "%s cannot be read (%s): files cut short by a power cut will count as damaged",
+                os.path.realpath(self._path),
+                error,
             )
 
     def _read(self) -> None:
@@ -333,13 +335,13 @@ class SyncTracker:
 
     def _begin(self) -> None:
         if self._cuts.is_new:
-            log.warning("%s has lost power while it was in use: unsynced writes may be lost", self._folder)
+            log.warning("%s has lost power while it was in use: unsynced writes may be lost", self._folder.resolve())
         if not self._cuts.was_left_synced:
             if any((self._folder / "data").iterdir()):
                 _sync_file_system(self._folder)
             # A new folder needs this sync, but its parent may be unreadable.
             with contextlib.suppress(PermissionError):
-                sync_directory(self._folder.parent)
+                sync_directory(self._folder / "..")
         self._cuts.note(WALL.now())
 
     async def checkpoint(self, is_last: bool = False) -> None:
@@ -365,7 +367,8 @@ class SyncTracker:
         try:
             yield
         except OSError as error:
-            log.warning("%s cannot be synced (%s): after a power cut, files may count as damaged", self._folder, error)
+            folder = self._folder.resolve()
+            log.warning("%s cannot be synced (%s): after a power cut, files may count as damaged", folder, error)
 
 
 async def regularly(job: Callable[[], Awaitable[None]]) -> None:

@@ -390,7 +390,7 @@ async def writing_back(
 
     The caller must hold the lock of the contents folder.
     """
-    journal = JournalFile(folder)
+    journal, shown = JournalFile(folder), partial(os.path.realpath, folder)
     take_refused(folder)
     backlog = journal.backlog()
     if not backlog.entries:
@@ -399,8 +399,8 @@ async def writing_back(
     if backlog.entries:
         if client is None or not belongs_to(backlog.entries[0].member.lease, client.index):
             raise LocalError(
-                f"contents folder {folder} holds unsent updates: mount it once as the client that used it, "
-                f"or remove {folder / NAME} to discard them"
+                f"contents folder {shown()} holds unsent updates: mount it once as the client that used it, "
+                f"or remove {shown()}/{NAME} to discard them"
             )
         log.warning("sending %d update(s) that the last mount had acknowledged", len(backlog.entries))
     if client is None:
@@ -421,6 +421,6 @@ async def writing_back(
         is_kept = journal.close(backlog.close())
         leave_refused(folder, write_back.refused - write_back.told + (0 if is_kept else len(backlog.entries)))
         if backlog.entries and is_kept:
-            log.warning("%d update(s) stay in %s; the next mount sends them", len(backlog.entries), folder)
+            log.warning("%d update(s) stay in %s; the next mount sends them", len(backlog.entries), shown())
         elif backlog.entries:
             log.error("%d update(s) could be neither sent nor saved, and may be lost", len(backlog.entries))

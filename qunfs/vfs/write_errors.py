@@ -451,7 +451,8 @@ class UnsavedFileList:
     def _warn(self, error: OSError) -> None:
         """Log the first disk error instead of raising, since replicated files must stay writable without this disk."""
         if not self._has_failed:
-            log.warning("%s: %s; after a kill, the next mount will not know what was lost", self._path, error.strerror)
+            path = os.path.realpath(self._path)
+            log.warning("%s: %s; after a kill, the next mount will not know what was lost", path, error.strerror)
         self._has_failed = True
 
     def close(self) -> None:

@@ -64,7 +64,8 @@ class Disk:
         for link in Path("/proc/self/fd").iterdir():
             with contextlib.suppress(FileNotFoundError):
                 targets.append(link.readlink())
-        return sum(target.is_relative_to(self._folder) and target.name != "store" for target in targets)
+        inside = [target for target in targets if target.is_relative_to(self._folder)]
+        return sum(target.name != "store" and target.parent != self._folder for target in inside)
 
 
 class Server:

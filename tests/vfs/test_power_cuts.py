@@ -67,7 +67,7 @@ class RebootableHost:
         self.mount()
 
     def path(self, obj):
-        return Path(self.store._path(obj))
+        return Path(self.store._path(obj)).resolve()
 
     def snapshot(self, obj):
         """What puts contents back as they are now."""
@@ -476,4 +476,4 @@ async def test_what_a_killed_mount_has_written_is_synced_by_the_next(machine, mo
     await machine.file(synced=False)
     machine.mount()
     async with machine.store.syncing.running():
-        assert synced == [machine.folder]
+        assert [path.resolve() for path in synced] == [machine.folder]

@@ -46,7 +46,7 @@ class MonitorList:
         """Load the list from a contents folder.  Raises LocalError."""
         self.path: Final = folder / FILE_NAME
         self._quota = quota
-        last, self.hosts, self.boots, self.lost = _read(self.path)
+        last, self.hosts, self.boots, self.lost = _read(folder.resolve() / FILE_NAME)
         """``hosts`` may reclaim locks.  ``boots`` has an entry for every client that may think it holds a lock."""
         self._is_saved = True
         self.state = _after(last)
@@ -77,7 +77,7 @@ class MonitorList:
             if not self._is_saved:
                 self._write()
         except OSError as error:
-            log.warning("%s cannot be written: %s; check that disk", self.path, error.strerror)
+            log.warning("%s cannot be written: %s; check that disk", self.path.resolve(), error.strerror)
 
     def _write(self) -> None:
         clients: dict[AddressPair, dict[str, Any]] = {
