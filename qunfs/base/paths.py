@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import os
+import shlex
 import shutil
 import stat
 from collections.abc import Iterator
@@ -78,6 +79,38 @@ def give_to_owner(path: Path) -> None:
 def is_root_visiting(directory: Path) -> bool:
     """Return whether this process runs as root and the directory belongs to another user.  Raises OSError."""
     return os.geteuid() == 0 and directory.stat().st_uid != 0
+
+
+class OwnerRights:
+    """A reusable context in which root's thread uses files as the owner of a directory.  Other users are unaffected.
+
+    What it creates belongs to that user, without a chown, and the user's links lead only where the user may write.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        """Look up the directory's owner.  Raises OSError."""
+        status = directory.stat()
+        self._ids = (status.st_uid, status.st_gid) if is_root_visiting(directory) else None
+
+    def __enter__(self) -> None:
+        if self._ids is not None:
+            _set_file_system_ids(*self._ids)
+
+    def __exit__(self, *_: object) -> None:
+        if self._ids is not None:
+            _set_file_system_ids(0, os.getegid())
+
+
+def _set_file_system_ids(uid: int, gid: int) -> None:
+    import ctypes  # It is slow to load, and every command imports this module.
+
+    ctypes.pythonapi.setfsgid(ctypes.c_uint(gid))
+    ctypes.pythonapi.setfsuid(ctypes.c_uint(uid))
+
+
+def chown_remedy(folder: Path, uid: int) -> str:
+    """Return the advice for a user's folder in which root has left files."""
+    return f"if root has used the folder, give it back: sudo chown -R {uid} {shlex.quote(os.path.realpath(folder))}"
 
 
 def make_folder(path: Path) -> None:

@@ -149,7 +149,8 @@ class ContentsCheck:
             if fault.kind is not Kind.CONTENTS:
                 continue
             try:
-                aside.mkdir(mode=0o700, exist_ok=True)
+                with self._store.as_owner:
+                    (self._store.pinned / ASIDE).mkdir(mode=0o700, exist_ok=True)
                 Path(fault.path).rename(_unused_path(aside / Path(fault.path).name))
             except OSError as error:
                 fault.why = f"it cannot be moved aside: {error.strerror}"

@@ -31,6 +31,7 @@ expose one object's bytes in another.
 import contextlib
 import errno
 import fcntl
+import logging
 import os
 import stat
 import struct
@@ -43,11 +44,13 @@ from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from qunfs.base.paths import pinned
+from qunfs.base.paths import OwnerRights, chown_remedy, pinned
 from qunfs.nfs.types import fattr3
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs.background_free import NO_ROOM, BackgroundFreer
 from qunfs.vfs.power_cuts import PowerCuts, SyncTracker, forget_appends, true_size
+
+_log = logging.getLogger(__name__)
 
 _PLAIN_MODE: Final = stat.S_IRUSR | stat.S_IWUSR
 _MARKED_MODE: Final = _PLAIN_MODE | stat.S_ISVTX
@@ -87,11 +90,15 @@ class ContentStore:
                 folder.mkdir(parents=True, exist_ok=True)
                 self.pinned: Final = stack.enter_context(pinned(folder))
                 """The path to use for all I/O until :meth:`close`, because the folder may be moved meanwhile."""
-                for name in ("data", "spare"):
-                    (self.pinned / name).mkdir(mode=0o700, exist_ok=True)
-                self._lock_fd = os.open(self.pinned / "store", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _PLAIN_MODE)
+                self.as_owner: Final = _rights_to_create(self.pinned)
+                """The context in which to create anything in the folder, so that its owner can use it."""
+                with self.as_owner:
+                    for name in ("data", "spare"):
+                        (self.pinned / name).mkdir(mode=0o700, exist_ok=True)
+                    self._lock_fd = os.open(self.pinned / "store", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _PLAIN_MODE)
             except OSError as error:
-                raise LocalError(f"contents folder {folder} cannot be used: {error.strerror}") from error
+                remedy = f"; {chown_remedy(folder, os.geteuid())}" if error.errno == errno.EACCES and os.geteuid() else ""
+                raise LocalError(f"contents folder {folder} cannot be used: {error.strerror}{remedy}") from error
             stack.callback(os.close, self._lock_fd)
             self._take_lock(folder)
             admit()
@@ -152,6 +159,8 @@ class ContentStore:
             return os.open(path, _OPEN_FLAGS)
         except FileNotFoundError:
             return None
+        except PermissionError as error:
+            raise PermissionError(error.errno, f"{error.strerror}; {chown_remedy(self.pinned, os.geteuid())}") from error
         except OSError as error:
             if error.errno != errno.EROFS:
                 raise
@@ -186,13 +195,14 @@ class ContentStore:
             return self._create(path, is_new)
 
     def _create(self, path: str, is_new: bool) -> int:
-        try:
-            return self._create_in_folder(path, is_new)
-        except FileNotFoundError:
-            with contextlib.suppress(FileExistsError):
-                os.mkdir(os.path.dirname(path), mode=0o700)
-            self.syncing.changed(self._data)
-            return self._create_in_folder(path, is_new)
+        with self.as_owner:
+            try:
+                return self._create_in_folder(path, is_new)
+            except FileNotFoundError:
+                with contextlib.suppress(FileExistsError):
+                    os.mkdir(os.path.dirname(path), mode=0o700)
+                self.syncing.changed(self._data)
+                return self._create_in_folder(path, is_new)
 
     def _create_in_folder(self, path: str, is_new: bool) -> int:
         with self._spares_lock:
@@ -305,6 +315,20 @@ class ContentStore:
     def close(self) -> None:
         """Release the folder's lock, so that another mount can use it."""
         self._descriptors.close()
+
+
+def _rights_to_create(folder: Path) -> contextlib.AbstractContextManager[None]:
+    """Return the rights of a folder's owner, or warn if earlier releases have left parts of the folder to root.
+
+    Root then keeps its own rights, which it needs there.  It changes no owners, because the user can rename files.
+    """
+    uid = folder.stat().st_uid
+    for path in (folder / "store", folder / "data", folder / "spare", *folder.glob("data/??")) if uid else ():
+        with suppress(OSError):
+            if not path.is_symlink() and path.stat().st_uid == 0:
+                _log.warning("%s belongs to root; %s", path.resolve(), chown_remedy(folder, uid))
+                return contextlib.nullcontext()
+    return OwnerRights(folder)
 
 
 def _is_plain(status: os.stat_result) -> bool:

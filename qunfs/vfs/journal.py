@@ -17,12 +17,13 @@ import re
 import struct
 import zlib
 from collections.abc import Sequence
+from functools import cached_property
 from pathlib import Path
 from typing import Final
 
 import msgpack
 
-from qunfs.base.paths import sync_directory
+from qunfs.base.paths import OwnerRights, chown_remedy, sync_directory
 from qunfs.delegation.write_back_queue import Backlog
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.vfs.power_cuts import PowerCuts, boot_id
@@ -49,6 +50,10 @@ class JournalFile:
         self._fd: int | None = None
         self._is_sealed = False
 
+    @cached_property
+    def _as_owner(self) -> OwnerRights:
+        return OwnerRights(self._path.parent)
+
     @property
     def _shown(self) -> str:
         """The journal's present path, for messages."""
@@ -61,7 +66,8 @@ class JournalFile:
         except FileNotFoundError:
             return Backlog(self)
         except OSError as error:
-            raise LocalError(f"{self._shown} cannot be read: {error.strerror}") from error
+            remedy = f"; {chown_remedy(self._path.parent, os.geteuid())}" if isinstance(error, PermissionError) else ""
+            raise LocalError(f"{self._shown} cannot be read: {error.strerror}{remedy}") from error
         line = _EARLIER_FORMATS.sub(FORMAT, line)
         if line.startswith(_KIND) and not line.startswith(FORMAT):
             raise LocalError(f"{self._shown} was made by another release of qunfs: mount once with that release")
@@ -133,7 +139,12 @@ class JournalFile:
 
     def _replace(self, line: bytes, records: Sequence[bytes], sync: bool) -> int:
         new = self._path.with_suffix(".new")
-        fd = os.open(new, _CREATE_FLAGS, 0o600)
+        with self._as_owner:
+            try:
+                fd = os.open(new, _CREATE_FLAGS, 0o600)
+            except PermissionError:  # A crash of an earlier release may have left one of root's.
+                new.unlink(missing_ok=True)
+                fd = os.open(new, _CREATE_FLAGS, 0o600)
         try:
             data = line + b"".join(map(_framed, records))
             while data:

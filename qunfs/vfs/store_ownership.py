@@ -13,7 +13,7 @@ import shlex
 from pathlib import Path
 from typing import Final
 
-from qunfs.base.paths import read_small, sync_directory
+from qunfs.base.paths import OwnerRights, is_root_visiting, pinned, read_small, sync_directory
 from qunfs.cluster import FILE_NAME, Cluster, keys, load
 from qunfs.protocol.model.errors import LocalError
 from qunfs.vfs import journal, power_cuts
@@ -28,7 +28,19 @@ LOCK_CLIENTS: Final = "lock-clients.json"
 
 def open_folder(cluster: Cluster, folder: Path) -> ContentStore:
     """Open or create a contents folder for this cluster.  Raises LocalError, also if another cluster owns it."""
+    with contextlib.suppress(OSError):  # Opening the folder reports what is wrong.
+        if is_root_visiting(cluster.directory):
+            _create_for_owner(cluster, folder)
     return ContentStore(folder, lambda: _admit(cluster, folder))
+
+
+def _create_for_owner(cluster: Cluster, folder: Path) -> None:
+    """Create a missing folder as the owner of the cluster's directory, if it is to lie in one of that user's."""
+    above = next(path for path in folder.absolute().parents if path.exists())
+    with pinned(above) as held:
+        if held.stat().st_uid == cluster.directory.stat().st_uid:
+            with OwnerRights(held):
+                (held / folder.absolute().relative_to(above)).mkdir(parents=True)
 
 
 def is_own(cluster: Cluster, folder: Path) -> bool:

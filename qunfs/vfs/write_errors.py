@@ -36,7 +36,7 @@ from typing import Final
 import trio
 
 from qunfs.base.bounded_dict import remember
-from qunfs.base.paths import give_to_owner
+from qunfs.base.paths import OwnerRights, give_to_owner
 from qunfs.locks.errors import LockLost
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, nfsstat3
@@ -269,7 +269,7 @@ def leave_refused(folder: Path, count: int) -> None:
     The number is in the file's name because an empty file can be created even on a full disk.
     """
     if count:
-        with suppress(OSError):  # Each loss is also in the log.
+        with suppress(OSError), OwnerRights(folder):  # Each loss is also in the log.
             (folder / f"refused.{count + take_refused(folder)}").touch()
 
 
