@@ -54,7 +54,7 @@ class ContentsCheck:
         self._store.close()
 
     async def faults(self, book: ScanDatabase) -> list[Fault]:
-        """Return faults for orphaned content files, and for files whose contents are missing or too short."""
+        """Return faults for orphaned content files, and for files whose contents are missing, short or outdated."""
         found: list[Fault] = []
         some: list[tuple[int, Path]] = []
         for obj, path in self._contents():
@@ -79,7 +79,7 @@ class ContentsCheck:
             raise LocalError(f"contents folder {self._folder} cannot be read: {error}") from error
 
     async def _orphaned(self, some: Sequence[tuple[int, Path]]) -> list[Fault]:
-        """Return a fault for each content file whose object is gone or no longer keeps its contents in this folder."""
+        """Return a fault for each content file that is outdated, or whose object is gone or is stored elsewhere."""
         found = []
         calls = [query_call(SUPERUSER, "attr.getattr", obj) for obj, _ in some]
         for (obj, path), reply in zip(some, await replies(self._core, calls) if calls else [], strict=True):
@@ -95,9 +95,17 @@ class ContentsCheck:
                 text = "the file's contents are now in another client's folder"
             else:
                 text = ""
+                if self._store.is_outdated(attributes):
+                    found.append(self._outdated(attributes))
             if text:
                 found.append(Fault(Kind.CONTENTS, obj, text=text, path=str(path)))
         return found
+
+    def _outdated(self, attributes: fattr3) -> Fault:
+        size = self._size(attributes.fileid)
+        kind = Kind.SHORT_CONTENTS if size < attributes.size else Kind.OUTDATED_CONTENTS
+        text = f"it has changed since {self._folder} was copied; to accept the old bytes: truncate -s {size} FILE"
+        return Fault(kind, attributes.fileid, text=text)
 
     async def _missing(self, book: ScanDatabase) -> list[Fault]:
         query = "SELECT id, size FROM object WHERE state = 1 AND type = 1 AND size > 0 AND store = ?"

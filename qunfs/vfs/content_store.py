@@ -5,6 +5,7 @@
     FOLDER/store           the store's UUID; also locked to keep a second mount out
     FOLDER/cluster.id      the cluster that owns the folder: see store_ownership.py
     FOLDER/power.json      the record of power cuts: see power_cuts.py
+    FOLDER/outdated.json   in a copy, the files that have changed elsewhere: see outdated_contents.py
     FOLDER/unsaved         replicated files with writes only in memory: see write_errors.py
     FOLDER/data/XX/ID      the data of object ID (16 hexadecimal digits); XX is its last two digits
     FOLDER/spare/N         an emptied content file that awaits reuse; N is 0, 1, 2 ...
@@ -44,10 +45,17 @@ from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
 
+import trio
+
 from qunfs.base.paths import OwnerRights, chown_remedy, pinned
+from qunfs.driver.wall_clock import WALL
+from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
-from qunfs.protocol.model.errors import LocalError
+from qunfs.objects.ids import is_file
+from qunfs.protocol.model.errors import LocalError, OperationRefused
+from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.background_free import NO_ROOM, BackgroundFreer
+from qunfs.vfs.outdated_contents import OutdatedContents
 from qunfs.vfs.power_cuts import PowerCuts, SyncTracker, forget_appends, true_size
 
 _log = logging.getLogger(__name__)
@@ -71,6 +79,7 @@ be used.
 
 _TIMESTAMP_SLACK_NS: Final = 10_000_000
 """Maximum amount by which a content file's mtime may be later than the time sent to the replicas for that write."""
+_QUERIES_AT_ONCE: Final = 32
 
 
 class FolderInUse(LocalError):
@@ -97,7 +106,9 @@ class ContentStore:
                         (self.pinned / name).mkdir(mode=0o700, exist_ok=True)
                     self._lock_fd = os.open(self.pinned / "store", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _PLAIN_MODE)
             except OSError as error:
-                remedy = f"; {chown_remedy(folder, os.geteuid())}" if error.errno == errno.EACCES and os.geteuid() else ""
+                remedy = (
+                    f"; {chown_remedy(folder, os.geteuid())}" if error.errno == errno.EACCES and os.geteuid() else ""
+                )
                 raise LocalError(f"contents folder {folder} cannot be used: {error.strerror}{remedy}") from error
             stack.callback(os.close, self._lock_fd)
             self._take_lock(folder)
@@ -114,7 +125,8 @@ class ContentStore:
             self.freeing: Final = BackgroundFreer()
             self._was_read_only = False
             self.cuts: Final = PowerCuts(self.pinned)
-            self.syncing: Final = SyncTracker(self.pinned, self._path, self.cuts)
+            self.outdated: Final = OutdatedContents(self.pinned, self.cuts)
+            self.syncing: Final = SyncTracker(self.pinned, self._path, self.cuts, self.outdated.save)
             self._descriptors = stack.pop_all()
 
     @contextlib.asynccontextmanager
@@ -123,6 +135,44 @@ class ContentStore:
         async with self.syncing.running():
             with self.freeing.running():
                 yield
+
+    async def find_outdated(self, service: MetadataService) -> None:
+        """List the outdated files of a new copy, or else check those already listed.  Call this before any update."""
+        began, who, is_new = WALL.now(), Credentials(os.getuid(), os.getgid()), self.outdated.unchecked is not None
+        if is_new:
+            _log.info("%s has been copied or restored: comparing its files with the replicas", self.folder)
+        names = (path.name for path in self.pinned.glob("data/??/" + "[0-9a-f]" * 16))
+        objects = filter(is_file, (int(name, 16) for name in names) if is_new else list(self.outdated.listed))
+
+        async def work() -> None:
+            for obj in objects:
+                with suppress(OperationRefused):  # It lies outside this client's volume.
+                    told = (await service.getattr(who, obj)).obj_attributes
+                    if told is None or not self.is_outdated(told):
+                        self.outdated.forget(obj)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(_QUERIES_AT_ONCE if is_new or self.outdated.listed else 0):
+                nursery.start_soon(work)
+        if is_new:
+            self.outdated.note_checked(began)
+        if count := len(self.outdated.listed):
+            _log.warning("%s is an old copy: %d files have changed since; qunfs fsck lists them", self.folder, count)
+
+    def is_outdated(self, told: fattr3) -> bool:
+        """Return whether a file has a content file here, but has been changed through another copy of the folder."""
+        if self.outdated.may_include(told) and told.store in (b"", self.identity):
+            with suppress(OSError):  # Opening the file will report the error.
+                status = os.lstat(self._path(told.fileid))
+                return self.outdated.includes(told, status, is_cut(status))
+        return False
+
+    def note_new_mtime(self, obj: int) -> None:
+        """Record that this mount has just set a file's mtime without a write, which could look like one elsewhere."""
+        with suppress(OSError):  # An empty file may have no content file.
+            status, now = os.lstat(self._path(obj)), WALL.now()
+            if now > status.st_mtime_ns and not self.outdated.is_listed(obj, status):
+                os.utime(self._path(obj), ns=(now, now), follow_symlinks=False)
 
     def _take_lock(self, folder: Path) -> None:
         try:
@@ -160,7 +210,9 @@ class ContentStore:
         except FileNotFoundError:
             return None
         except PermissionError as error:
-            raise PermissionError(error.errno, f"{error.strerror}; {chown_remedy(self.pinned, os.geteuid())}") from error
+            raise PermissionError(
+                error.errno, f"{error.strerror}; {chown_remedy(self.pinned, os.geteuid())}"
+            ) from error
         except OSError as error:
             if error.errno != errno.EROFS:
                 raise
@@ -314,7 +366,8 @@ class ContentStore:
 
     def close(self) -> None:
         """Release the folder's lock, so that another mount can use it."""
-        self._descriptors.close()
+        with self._descriptors:
+            self.syncing.renew_end()
 
 
 def _rights_to_create(folder: Path) -> contextlib.AbstractContextManager[None]:
@@ -470,6 +523,8 @@ class ContentState(Enum):
     """A power cut has lost the end of the file, which was never synced."""
     DAMAGED = auto()
     """The file is too short or missing, and no crash explains it."""
+    OUTDATED = auto()
+    """The file was changed through another copy of the folder."""
 
 
 def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[ContentState, int]:
@@ -484,6 +539,8 @@ def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[ContentS
         is_unsaved = any(span.saved <= told.ctime + _TIMESTAMP_SLACK_NS for span in store.cuts.striking(told))
         return ContentState.SHORTENED if is_unsaved else ContentState.DAMAGED, 0
     status = os.fstat(fd)
+    if store.outdated.includes(told, status, is_cut(status)):
+        return ContentState.OUTDATED, status.st_size
     size, is_affected = status.st_size, bool(store.cuts.striking(told, status))
     if is_cut(status) and size >= told.size and not (is_affected and 0 < told.size < size):
         return ContentState.BEHIND, told.size

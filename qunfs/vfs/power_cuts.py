@@ -39,6 +39,10 @@ _SPANS_MAX: Final = 64
 _OPEN_END: Final = (1 << 63) - 1
 _RENAMING_NS: Final = 60_000_000_000
 """Maximum time between writing ``power.json`` and renaming it into place."""
+TICK_NS: Final = 10_000_000
+"""Maximum difference between the timestamps that the kernel, this process and the replicas give to one event."""
+_FLUSH_NS: Final = 1_000_000_000
+"""Allowance for the queued updates that earlier releases sent after they had recorded a clean shutdown."""
 
 _WITNESS_NAME: Final = "user.tail"
 _WITNESS: Final = struct.Struct(">IqQH")
@@ -82,6 +86,17 @@ class PowerCutSpan(NamedTuple):
         return self._replace(until=now) if self.until == _OPEN_END and now > max(self.since, self.saved) else self
 
 
+class CopyTimes(NamedTuple):
+    """How recent a copy of a contents folder is, in nanoseconds since the epoch."""
+
+    complete: int
+    """Time up to which it has all writes, even if the copying took long."""
+    synced: int
+    """Time of the last full sync before ``power.json`` was copied."""
+    was_unmounted: bool
+    """True if the folder was not in use, so that it has no later write."""
+
+
 def boot_id() -> str:
     """Return a UUID that changes when the machine restarts."""
     return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
@@ -120,6 +135,11 @@ class PowerCuts:
         """True if the previous mount is known to have shut down cleanly."""
         self.is_new = False
         """True if there has been a power cut since the previous mount started."""
+        self.copied: CopyTimes | None = None
+        """Set if the folder may have been copied or restored since the previous mount."""
+        self.earlier_release = 0
+        """When the previous mount last synced, if it ran a release that does not look for outdated contents."""
+        self._began = WALL.now()
         try:
             self._read()
         except FileNotFoundError:
@@ -136,7 +156,19 @@ class PowerCuts:
         if note["format"] != _FORMAT:
             raise ValueError("it was written by another release")
         status = self._path.stat()
-        if note["inode"] != status.st_ino or status.st_ctime_ns > status.st_mtime_ns + _RENAMING_NS:
+        is_copied = note["inode"] != status.st_ino or status.st_ctime_ns > status.st_mtime_ns + _RENAMING_NS
+        is_clean = note["since"] is None
+        if "complete" in note:
+            complete, slack = int(note["complete"]) + TICK_NS, 0
+            # A restore in place may keep the inode number, but it cannot set a ctime.
+            is_touched = status.st_ctime_ns != status.st_mtime_ns or note["store"] != self._store_ctime()
+        else:
+            complete = self.earlier_release = (status.st_mtime_ns if is_clean else int(note["since"])) + TICK_NS
+            slack, is_touched = _FLUSH_NS, False
+        if is_copied or is_touched:
+            synced = complete if is_clean else int(note["since"]) + TICK_NS
+            self.copied = CopyTimes(complete, synced + slack, is_clean)
+        if is_copied:
             return  # The folder was copied or restored, so a power cut does not explain missing writes.
         spans = [PowerCutSpan(*map(int, each)) for each in note["cuts"]]
         self.was_left_synced = note["since"] is None
@@ -145,6 +177,11 @@ class PowerCuts:
             spans.append(PowerCutSpan(int(note["since"]), _OPEN_END, saved).ended())
             self.is_new = True
         self.spans = spans[-_SPANS_MAX:]
+
+    def _store_ctime(self) -> int:
+        with suppress(FileNotFoundError):
+            return self._path.with_name("store").stat().st_ctime_ns
+        return 0
 
     def note(self, since: int | None) -> None:
         """Record that writes after ``since`` may be unsynced, or a clean shutdown if it is None.  Raises OSError."""
@@ -155,8 +192,10 @@ class PowerCuts:
                 give_to_owner(draft)
                 inode = os.fstat(file.fileno()).st_ino
                 note = {"format": _FORMAT, "inode": inode, "cache": self._cache, "since": since, "cuts": self.spans}
+                note |= {"complete": WALL.now() if since is None else self._began, "store": self._store_ctime()}
                 print(json.dumps(note), file=file, flush=True)
                 os.fsync(file.fileno())
+        os.utime(self._path, follow_symlinks=False)  # The rename has made the ctime differ from the mtime.
         sync_directory(self._path.parent)
 
     def striking(self, told: fattr3, contents: os.stat_result | None = None) -> list[PowerCutSpan]:
@@ -216,11 +255,19 @@ def true_size(fd: int, obj: int, size: int, cuts: PowerCuts) -> int:
 class SyncTracker:
     """The set of unsynced files and directories in one contents folder, and the tasks that sync them.
 
-    ``path_of`` maps an object id to the path of its content file.
+    ``path_of`` maps an object id to the path of its content file.  ``before_note`` is called in a thread before
+    ``power.json`` is replaced, and can prevent that with an OSError.
     """
 
-    def __init__(self, folder: Path, path_of: Callable[[int], str], cuts: PowerCuts) -> None:
-        self._folder, self._path_of, self._cuts = folder, path_of, cuts
+    def __init__(
+        self,
+        folder: Path,
+        path_of: Callable[[int], str],
+        cuts: PowerCuts,
+        before_note: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._folder, self._path_of, self._cuts, self._before_note = folder, path_of, cuts, before_note
+        self._has_ended = False
         self._round = 0
         self._unsynced: dict[Part, int] = {}
         """Map from each unsynced file or directory to the number of syncs that had started before its last change."""
@@ -342,7 +389,19 @@ class SyncTracker:
             # A new folder needs this sync, but its parent may be unreadable.
             with contextlib.suppress(PermissionError):
                 sync_directory(self._folder / "..")
-        self._cuts.note(WALL.now())
+        self._note(WALL.now())
+
+    def _note(self, since: int | None) -> None:
+        self._before_note()
+        self._cuts.note(since)
+        self._has_ended = since is None
+
+    def renew_end(self) -> None:
+        """Record a clean shutdown again, so that a copy does not seem to lack the queued updates sent since."""
+        if self._has_ended:
+            with self._logging_failure():
+                self._note(None)
+        self._has_ended = False
 
     async def checkpoint(self, is_last: bool = False) -> None:
         """Sync everything written so far, and record that in ``power.json``."""
@@ -350,7 +409,7 @@ class SyncTracker:
         if parts or is_last:
             with self._logging_failure():
                 await self._run_sync_round(parts, partial(self._sync_many, parts))
-                await trio.to_thread.run_sync(self._cuts.note, None if is_last else now)
+                await trio.to_thread.run_sync(self._note, None if is_last else now)
 
     async def _sync_soon(self) -> None:
         while True:

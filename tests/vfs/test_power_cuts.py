@@ -272,7 +272,7 @@ def test_format_1_is_read(tmp_path):
     cuts = PowerCuts(tmp_path)
     assert (cuts.spans[0], cuts.spans[1][0], cuts.is_new) == ((1, 3, 2), 7, True)
     cuts.note(None)
-    assert json.loads(note.read_text()).keys() == json.loads(text % 0).keys()
+    assert json.loads(note.read_text()).keys() == json.loads(text % 0).keys() | {"complete", "store"}
     assert PowerCuts(tmp_path).spans == cuts.spans
 
 
