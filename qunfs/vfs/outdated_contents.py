@@ -124,7 +124,12 @@ class OutdatedContents:
         return obj in self.listed
 
     def _is_written_elsewhere(self, told: fattr3, contents: os.stat_result) -> bool:
-        if not contents.st_mtime_ns + _precision(contents) < told.mtime <= told.ctime or told.mtime == told.atime:
+        written = contents.st_mtime_ns + _precision(contents)
+        # Whatever the mtime says, a tail that was there before the last change must not pass for an uncommitted write.
+        if self.unchecked is None and contents.st_size > told.size and told.ctime > written:
+            if self._checked is None or contents.st_mtime_ns <= self._checked < told.ctime:
+                return True
+        if not written < told.mtime <= told.ctime or told.mtime == told.atime:
             return False
         if self._checked is not None:
             return told.mtime > self._checked

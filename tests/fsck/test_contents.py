@@ -1,5 +1,6 @@
 """The local contents folder, held against the namespace."""
 
+import os
 from pathlib import Path
 
 import pytest
@@ -109,6 +110,17 @@ async def test_short_contents_are_a_fault_unless_a_power_cut_explains_them(
         assert (faults, report.notes) == ([], ["/a/g has lost its last unsynced bytes in a power cut"])
     else:
         assert (faults, report.notes) == ([("file-with-short-contents", "/a/g", "left")], [])
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+async def test_what_root_moves_aside_stays_the_users(bench: CheckedNamespace, folder: Folder) -> None:
+    obj = await bench.make(ROOT, b"elsewhere")
+    await written(bench, obj, 5, OTHER_STORE)
+    folder.put(obj, b"hello")
+    for path in (folder.path, *folder.path.rglob("*")):
+        os.chown(path, 1234, 1234)
+    await bench.check(contents=folder.path, repair=True)
+    assert (folder.path / "lost+found").stat().st_uid == 1234
 
 
 async def test_what_is_not_named_like_contents_is_nobodys(

@@ -126,6 +126,22 @@ def test_a_push_that_ends_during_a_survey_keeps_its_blocks(
     assert house.do(User.read, b"file") == DATA
 
 
+@pytest.mark.full
+def test_outdated_contents_are_not_pushed(house: UpkeepCluster, tmp_path: Path) -> None:
+    async def before(user: User) -> None:
+        await local(user, tmp_path / "live", b"file", b"old", 3)
+        with closing(ContentStore(tmp_path / "live")) as store:
+            store.cuts.note(None)
+        shutil.copytree(tmp_path / "live", tmp_path / "copy")
+        await trio.sleep(0.05)  # Changes are dated by the kernel's coarse clock.
+        new = sattr3(size=3, wrote=True, store=store.identity)
+        await user.service.setattr(SUPERUSER, (await user.attributes(b"file")).fileid, new)
+
+    house.do(before)
+    done = house.json("contents push", "--contents", tmp_path / "copy", code=4)
+    assert (done["files"], list(done["left"])) == (0, ["/file"])
+
+
 def test_folders_that_are_not_ready_are_refused(shared: UpkeepCluster, tmp_path: Path) -> None:
     assert "is not a contents folder" in shared.text("contents push", "--contents", tmp_path, code=1)
     with closing(ContentStore(tmp_path)):

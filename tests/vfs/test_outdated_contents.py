@@ -213,6 +213,56 @@ async def test_a_moved_folder_recovers_from_a_kill(site):
         assert [await m.get(appended), await m.get(unpacked)] == [OLD + b"!", OLD]
 
 
+async def test_a_moved_folder_recovers_from_a_later_kill(site):
+    (obj,) = await site.files(1)
+    site.copy(target="moved")
+    async with site.mounted("moved") as m:
+        await m.write(handle := await m.open(obj), len(OLD), b"!")
+        m.io.abandon(handle)
+    async with site.mounted("moved") as m:
+        await m.service.setattr(ALICE, obj, sattr3(mode=0o644))
+        assert await m.get(obj) == OLD + b"!"
+
+
+async def test_a_queued_change_of_the_mtime_is_no_write_elsewhere(site, monkeypatch):
+    (obj,) = await site.files(1)
+    site.copy(target="moved")
+    async with site.mounted("moved") as m:
+        later = []
+        monkeypatch.setattr(m.files.write_back, "afterwards", lambda _, action: later.append(action))
+        m.files.note_new_mtime(await told(m, obj))
+        tick()
+        await m.service.setattr(ALICE, obj, sattr3(mtime=SET_TO_CLIENT_TIME))
+        later.pop()()
+        assert await m.get(obj) == OLD
+
+
+async def test_a_power_cut_in_a_moved_folder_is_no_write_elsewhere(site, monkeypatch):
+    (obj,) = await site.files(1)
+    site.copy(target="moved")
+    async with site.mounted("moved") as m:
+        path = next(site.top.glob("moved/data/*/*"))
+        await m.put(obj, b"more", len(OLD))
+    power_cuts.PowerCuts(site.top / "moved").note(0)
+    os.truncate(path, len(OLD))
+    os.utime(path, ns=(5, 5))
+    monkeypatch.setattr(power_cuts, "boot_id", lambda: "another")
+    async with site.mounted("moved") as m:
+        assert await m.get(obj) == OLD
+
+
+async def test_a_restored_copy_of_a_folder_in_use_notices_an_earlier_mtime(site):
+    async with site.mounted() as m:
+        obj = await new_file(m, b"f")
+        site.copy()
+        await m.put(obj, b"9", 8)
+        await m.service.setattr(ALICE, obj, sattr3(mtime=5))
+    earlier = WALL.now() - HOUR_NS
+    os.utime(next(site.top.glob("backup/data/*/*")), ns=(earlier, earlier))
+    async with site.mounted("backup") as m:
+        await refuses(m, obj)
+
+
 @pytest.mark.parametrize("is_restored", [False, True])
 async def test_a_copy_of_a_folder_in_use_lacks_later_writes(site, is_restored):
     async with site.mounted() as m:
@@ -246,6 +296,7 @@ async def test_neither_of_two_folders_in_use_believes_what_the_other_has_replace
     async with site.mounted(writer) as one, site.mounted(reader) as other:
         await change(one, *changed)
         await one.service.setattr(ALICE, changed[0], sattr3(mode=0o644))
+        await one.service.setattr(ALICE, changed[1], sattr3(mtime=5))
         await refuses(other, *changed)
         assert [await other.get(unchanged), await one.get(changed[1])] == [OLD, b"less"]
     async with site.mounted(reader) as other:
