@@ -126,9 +126,9 @@ class OutdatedContents:
     def _is_written_elsewhere(self, told: fattr3, contents: os.stat_result) -> bool:
         written = contents.st_mtime_ns + _precision(contents)
         # Whatever the mtime says, a tail that was there before the last change must not pass for an uncommitted write.
-        if self.unchecked is None and contents.st_size > told.size and told.ctime > written:
-            if self._checked is None or contents.st_mtime_ns <= self._checked < told.ctime:
-                return True
+        has_shrunk = self.unchecked is None and contents.st_size > told.size and told.ctime > written
+        if has_shrunk and (self._checked is None or contents.st_mtime_ns <= self._checked < told.ctime):
+            return True
         if not written < told.mtime <= told.ctime or told.mtime == told.atime:
             return False
         if self._checked is not None:

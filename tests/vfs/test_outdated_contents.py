@@ -129,15 +129,19 @@ async def test_a_restored_folder_serves_only_unchanged_files(site, how, place):
             await refuses(m, secret, *changed)
 
 
-async def test_a_restore_that_rewrites_files_in_place_is_noticed_by_the_ctime_of_store(site):
+@pytest.mark.parametrize("keeps_times", [False, True])
+async def test_a_restore_that_keeps_the_inode_number_is_noticed_by_a_ctime(site, keeps_times):
+    """A program that keeps times, such as rsync, also skips the unchanged file ``store``."""
     (obj,) = await site.files(1)
-    note = (site.top / "live/power.json").read_text()
+    path, store = site.top / "live/power.json", site.top / "live/store"
+    note, mtime = json.loads(path.read_text()), path.stat().st_mtime_ns
     async with site.mounted() as m:
-        await m.service.setattr(ALICE, obj, sattr3(mode=0o644))
-    inode = (site.top / "live/power.json").stat().st_ino
-    (site.top / "live/power.json").write_text(json.dumps(json.loads(note) | {"inode": inode}))
-    os.utime(site.top / "live/power.json")
-    (site.top / "live/store").write_text((site.top / "live/store").read_text())
+        await m.put(obj, b"9", 8)
+    path.write_text(json.dumps(note | {"inode": path.stat().st_ino}))
+    if keeps_times:
+        os.utime(path, ns=(mtime, mtime))
+    else:
+        store.write_text(store.read_text())
     async with site.mounted() as m:
         await refuses(m, obj)
 
