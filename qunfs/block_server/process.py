@@ -17,7 +17,7 @@ from qunfs.block_server.store import BlockStore, log
 from qunfs.block_server.supervisor import pid_file
 from qunfs.blocks import malloc_tuning
 from qunfs.cluster import Cluster
-from qunfs.host import disks, metrics_channel
+from qunfs.host import directory_tracking, disks, metrics_channel
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.quorum import QuorumSystem
 
@@ -34,6 +34,7 @@ def run(
 ) -> int:
     """Serve until killed, or return the exit code of a failure."""
     directory = cluster.blocks_directory(server)
+    directory_tracking.hold(cluster.run_directory)
     try:
         disks.track_mount(directory, accept_loss=False)
         disks.require_present(cluster, directory)

@@ -25,6 +25,7 @@ from qunfs.cluster import Client, Cluster
 from qunfs.cluster.reload_check import renewed_servers
 from qunfs.cluster.resize_gate import ResizeGate
 from qunfs.cluster.watcher import LOOK_S, ConfigWatcher
+from qunfs.host import directory_tracking
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
@@ -78,7 +79,8 @@ class BlockService:
         """Run one iteration of the event loop: poll, serve each client, and sync if that is due."""
         has_work = any(not connection.backlog() for connection in self._waiting)
         self.reactor.poll(0 if has_work else max(0, min(LOOK_S, self._sync_at - time.monotonic())))
-        self._answerer.store.require_in_place()
+        if not self._answerer.store.require_in_place() and directory_tracking.has_moved(self._cluster.run_directory):
+            raise LocalError(f"{self._cluster.directory} was moved, and will be reopened at its new place")
         self._reload_cluster()
         spent_s: dict[Peer, float] = {}
         for connection in list(self._waiting):

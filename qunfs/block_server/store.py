@@ -196,11 +196,18 @@ class BlockStore:
         entry = self._find(name)
         return entry is not None and abs(entry.record.owner) in self.quotas
 
-    def require_in_place(self) -> None:
-        """Raise StorageError if the path now leads to another directory, whose segments a PUT would overwrite."""
-        with contextlib.suppress(OSError):
-            if not os.path.samestat(self._opened, self._directory.stat()):
-                raise StorageError(f"{self._directory} was replaced, as when a disk is mounted, and will be reopened")
+    def require_in_place(self) -> bool:
+        """Raise StorageError if the path now leads to another directory, whose segments a PUT would overwrite.
+
+        Return False if it leads nowhere.
+        """
+        try:
+            status = self._directory.stat()
+        except OSError:
+            return False
+        if not os.path.samestat(self._opened, status):
+            raise StorageError(f"{self._directory} was replaced, as when a disk is mounted, and will be reopened")
+        return True
 
     def condition(self) -> StoreHealth:
         """Check for deleted or truncated files, and return the server's health report."""

@@ -15,7 +15,7 @@ from typing import Final
 
 from qunfs.base.paths import read_small
 from qunfs.cluster import Cluster
-from qunfs.host import disks, processes
+from qunfs.host import directory_tracking, disks, processes
 from qunfs.protocol.model.errors import LocalError
 
 log = logging.getLogger("qunfs.blocks")
@@ -32,14 +32,8 @@ class Supervisor:
     def __init__(self, cluster: Cluster, server: int, durability: str, line: socket.socket | None = None) -> None:
         """Start the block server.  ``line`` becomes its standard input, over which its metrics are requested."""
         self._server, self._input = server, line.fileno() if line else subprocess.DEVNULL
-        arguments = [
-            str(cluster.directory),
-            cluster.label(server),
-            durability,
-            str(os.getpid()),
-            *(["asked"] if line else []),
-        ]
-        self._command = [sys.executable, "-m", _MODULE, *arguments]
+        self._command, self._run_directory = [sys.executable, "-m", _MODULE], cluster.run_directory
+        self._arguments = [cluster.label(server), durability, str(os.getpid()), *(["asked"] if line else [])]
         self._lock, self._stopping = threading.Lock(), threading.Event()
         self._child = self._start()
         self._thread = threading.Thread(target=self._watch, daemon=True)
@@ -53,7 +47,10 @@ class Supervisor:
         self._thread.join(processes.STOP_SECONDS_MAX / 2)
 
     def _start(self) -> subprocess.Popen[bytes]:
-        return subprocess.Popen(self._command, stdin=self._input, start_new_session=True)  # noqa: S603 - this program
+        run = self._run_directory
+        directory = (directory_tracking.now(run) if directory_tracking.has_moved(run) else run).parent
+        command = [*self._command, str(directory), *self._arguments]
+        return subprocess.Popen(command, stdin=self._input, start_new_session=True)  # noqa: S603 - this program
 
     def _watch(self) -> None:
         pause_s = _PAUSE_FIRST_S / 2
@@ -81,6 +78,7 @@ def serve_alone(cluster: Cluster) -> None:
     servers = [server for server in range(cluster.n) if cluster.is_here(server) and not block_pid(cluster, server)]
     if not servers:
         raise LocalError("all block servers of this machine run already, or it has none; see: qunfs status")
+    directory_tracking.hold(cluster.run_directory)
     ending = threading.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, lambda *_: ending.set())

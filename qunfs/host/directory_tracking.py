@@ -30,6 +30,11 @@ def now(run: Path) -> Path:
     return Path(os.readlink(f"/proc/self/fd/{_held[run]}").removesuffix(_DELETED))
 
 
+def has_moved(run: Path) -> bool:
+    """Return whether the run directory that this process holds is at another path now."""
+    return run in _held and now(run) != Path(os.path.realpath(run))
+
+
 def holds(pid: int, run: Path) -> bool | None:
     """Return whether a process's open files tie it to this run directory, or None if they are inconclusive."""
     verdict, inside = None, os.path.realpath(run.parent) + "/"

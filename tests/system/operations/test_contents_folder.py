@@ -141,6 +141,25 @@ def test_a_mount_follows_a_move_and_leaves_the_next_cluster_alone(tmp_path):
         assert (told("fsck", moved)["faults"], len(list(folder.glob("data/*/*")))) == ([], 2)
 
 
+def test_replicated_contents_stay_writable_after_a_move(tmp_path):
+    old, moved, m, data = tmp_path / "c", tmp_path / "moved", tmp_path / "m", os.urandom(300_000)
+    done("init", old, "-b", "0", "--contents", "replicated")
+    m.mkdir()
+    with ExitStack() as stack:
+        for directory in (old, moved):
+            stack.callback(qunfs, "down", directory)
+        stack.callback(qunfs, "umount", "-z", m)
+        done("up", old)
+        done("mount", old, m)
+        old.rename(moved)
+        other = cluster.create(old, b=0, clients=1)
+        (m / "new").write_bytes(data)
+        done("umount", m)
+        done("mount", moved, m)
+        assert (m / "new").read_bytes() == data
+        assert not other.blocks_directory(0).exists()
+
+
 @pytest.mark.parametrize("is_replaced", [False, True])
 def test_down_stops_the_replicas_of_a_deleted_directory(tmp_path, is_replaced):
     made, other = (cluster.create(tmp_path / name, b=0, clients=1) for name in ("c", "other"))
