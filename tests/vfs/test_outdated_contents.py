@@ -361,6 +361,22 @@ async def test_a_clock_that_was_set_back_makes_no_copy_commit_its_size(site, mon
         await refuses(m, obj)
 
 
+async def test_a_truncation_under_a_slow_clock_is_no_write_elsewhere(site, monkeypatch):
+    (obj,) = await site.files(1)
+    site.copy(target="moved")
+    ftruncate = os.ftruncate
+
+    def with_slow_clock(fd, size):
+        ftruncate(fd, size)
+        os.utime(fd, ns=(WALL.now() - HOUR_NS,) * 2)
+
+    monkeypatch.setattr(os, "ftruncate", with_slow_clock)
+    async with site.mounted("moved") as m:
+        await truncate(m, obj, 3)
+    async with site.mounted("moved") as m:
+        assert await m.get(obj) == OLD[:3]
+
+
 async def test_a_copy_stays_outdated_through_a_handover(site):
     (obj,) = await site.files(1)
     site.copy()
