@@ -27,7 +27,7 @@ from qunfs.daemons.client_process import (
 from qunfs.daemons.mount_options import KERNEL_FLAGS, TIMEO, TIMEOUT_SECONDS_MAX, WRITEBACK, typed_options
 from qunfs.daemons.mount_reports import ANY_PATH, NOTE, READY, MountProgressReporter
 from qunfs.daemons.mount_request import MountRequest
-from qunfs.health.status_queries import ask_for_clocks
+from qunfs.health.status_queries import correct_clock
 from qunfs.host import mounts
 from qunfs.host.mounts import REFUSED
 from qunfs.host.throttle import Throttle
@@ -118,7 +118,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         nursery.start_soon(_keep_record, request, core, counters, blocks)
         nursery.start_soon(tell_counts, throttle)
         await await_quorum(core, service, request.client, request.wait_seconds, announce)
-        for line in await ask_for_clocks(core):
+        for line in await correct_clock(core):
             log.warning("%s", line)
             announce(NOTE, line)
         request_loop.enable(core.fileno(), core.take_replies, blocks.fileno() if blocks else None, core.note_checkpoint)

@@ -36,7 +36,7 @@ from qunfs.daemons.mount_reports import MountProgressReporter
 from qunfs.daemons.snapshot_access import OpenedSnapshot, open_snapshot
 from qunfs.delegation.holder import Mode
 from qunfs.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
-from qunfs.health.status_queries import ask_for_clocks
+from qunfs.health.status_queries import correct_clock
 from qunfs.host import mounts
 from qunfs.host.mounts import REFUSED
 from qunfs.host.processes import raise_descriptor_limit
@@ -131,7 +131,7 @@ async def _run(request: NfsRequest, access: ExportChecker, throttle: Throttle) -
         nursery.start_soon(tell_counts, throttle)
         service = MetadataService(core, request.cluster.n, secrets.randbits)
         await await_quorum(core, service, request.client, request.wait_seconds, MountProgressReporter(None))
-        for line in await ask_for_clocks(core):
+        for line in await correct_clock(core):
             log.warning("%s", line)
         client = request.cluster.client(request.client)
         mode = Mode.WRITE_THROUGH if request.delegations else Mode.NONE

@@ -44,6 +44,13 @@ _FILES_KEPT_S: Final = 1.0
 _FILES_RETRY_S: Final = 10.0
 
 
+def use_time_of_replicas(now_ns: int) -> None:
+    """Warn, and make this process count on from the replicas' time ``now_ns`` until the machine's clock is set."""
+    off = ahead_or_behind((time.time_ns() - now_ns) / 1e9)
+    log.warning("this machine's clock is %s those of the replicas: using their time until you set it", off)
+    WALL.follow(now_ns)
+
+
 class QuClient(ClientNetworkDriver[Client]):
     """A client that sends queries and updates to the replicas.  Implements QueryUpdate.
 
@@ -79,13 +86,7 @@ class QuClient(ClientNetworkDriver[Client]):
 
     def follow_clocks(self) -> None:
         """Give this whole process the replicas' time once they refuse its own, instead of raising WrongClock."""
-
-        def set_clock(now_ns: int) -> None:
-            off = ahead_or_behind((time.time_ns() - now_ns) / 1e9)
-            log.warning("this machine's clock is %s those of the replicas: using their time until you set it", off)
-            WALL.follow(now_ns)
-
-        self._client.follow_clocks(set_clock)
+        self._client.follow_clocks(use_time_of_replicas)
 
     @property
     def volume(self) -> int:

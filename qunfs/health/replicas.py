@@ -240,6 +240,18 @@ def skewed_clocks(status: ClusterStatus) -> dict[int | None, str]:
     return found
 
 
+def clock_correction_s(status: ClusterStatus) -> float:
+    """Return the least change that puts this machine's clock between two correct replicas' clocks, or 0 if unknown."""
+    ahead = {server: one.clock_ahead_s for server, one in status.replicas.items() if one.clock_ahead_s is not None}
+
+    def is_between_correct(seconds: float) -> bool:
+        below = mask_of([server for server in ahead if ahead[server] <= seconds])
+        above = mask_of([server for server in ahead if ahead[server] >= seconds])
+        return status.cluster.quorums.exceeds_faulty(below) and status.cluster.quorums.exceeds_faulty(above)
+
+    return min(filter(is_between_correct, (0.0, *ahead.values())), key=abs, default=0.0)
+
+
 def clock_warnings(status: ClusterStatus) -> list[str]:
     """Return the warnings about clocks that a starting mount or server prints."""
     warnings = [f"{text}: set it" for text in skewed_clocks(status).values()]

@@ -7,8 +7,9 @@ import trio
 
 from qunfs.base.exception_groups import main_error
 from qunfs.cluster import Cluster
-from qunfs.driver.client import QuClient, open_client
-from qunfs.health.replicas import ClusterStatus, clock_warnings
+from qunfs.driver.client import QuClient, open_client, use_time_of_replicas
+from qunfs.driver.wall_clock import WALL
+from qunfs.health.replicas import REFUSED_S, ClusterStatus, clock_correction_s, clock_warnings
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
@@ -78,8 +79,24 @@ def with_client(loaded: Cluster, client: str | None, work: Callable[[QuClient], 
 
 async def ask_for_clocks(core: QuClient) -> list[str]:
     """Return warnings about clock skew, based on the connected replicas that reply promptly."""
+    return clock_warnings(await _prompt_status(core))
+
+
+async def correct_clock(core: QuClient) -> list[str]:
+    """Like :func:`ask_for_clocks`, but also give this process the replicas' time if they would refuse its own.
+
+    The first update would do that too, but a contents folder records times even if there is no update.
+    """
+    status = await _prompt_status(core)
+    if abs(seconds := clock_correction_s(status)) > REFUSED_S:
+        use_time_of_replicas(WALL.now() + int(seconds * 1e9))
+    return clock_warnings(status)
+
+
+async def _prompt_status(core: QuClient) -> ClusterStatus:
+    """Fetch the status of the connected replicas that reply promptly."""
     reached = set(range(core.cluster.n)).difference(core.unreached())
-    return clock_warnings(ClusterStatus(core.cluster, await answers_of(core, reached, CLOCK_SECONDS_MAX)))
+    return ClusterStatus(core.cluster, await answers_of(core, reached, CLOCK_SECONDS_MAX))
 
 
 def clocks_of(loaded: Cluster) -> list[str]:

@@ -3,6 +3,7 @@
 import errno
 import json
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -14,7 +15,7 @@ import pytest
 
 from qunfs import cluster
 from qunfs.cluster import Cluster
-from qunfs.health.replicas import ClusterStatus, what_is_missing
+from qunfs.health.replicas import ClusterStatus, clock_correction_s, what_is_missing
 from qunfs.health.replicas import clock_warnings as complaints
 from tests.support import clusters
 from tests.support.other_clock import AHEAD_S
@@ -46,6 +47,14 @@ def test_who_is_off_is_judged_by_most(made: Cluster) -> None:
         "this machine's clock is 700 s ahead of those of the replicas; "
         "only mounts and NFS servers can make changes from here: set it"
     ]
+
+
+def test_no_single_replica_corrects_the_clock(made: Cluster) -> None:
+    assert clock_correction_s(status_of(made, 3600, 3601, 3602, 3603, 0, None)) == 3600
+    assert clock_correction_s(status_of(made, -3600, -3601, -3602, 9000, None, None)) == -3600
+    assert clock_correction_s(status_of(made, 9000, 9000, 9000, -1, -2, 9000)) == 0
+    assert clock_correction_s(status_of(made, 9000, 0, None, None, None, None)) == 0
+    assert clock_correction_s(status_of(made, 9000, None, None, None, None, None)) == 0
 
 
 def test_a_wrong_clock_and_a_silent_replica_are_two_faults(made: Cluster) -> None:
@@ -160,3 +169,25 @@ def test_no_line_is_lost_while_the_clock_jumps(tmp_path: Path, contents: str, op
             assert (m / "log").read_text().splitlines() == lines
             assert [(m / str(number)).read_text().strip() for number in range(len(lines))] == lines
             assert max(path.stat().st_mtime for path in m.iterdir()) < time.time() + 60
+
+
+@needs_fuse
+@pytest.mark.parametrize("ahead_s", [-3 * 86400, 3600])
+def test_a_mount_that_only_reads_dates_its_folder_by_the_replicas(tmp_path: Path, ahead_s: int) -> None:
+    (m := tmp_path / "m").mkdir()
+    with clusters.running(tmp_path / "c", b=0, contents="local") as made:
+        folder = made.contents_directory("client-1")
+        with clusters.mounted(made.directory, m):
+            for name in ("kept", "changed"):
+                (m / name).write_text("old")
+        with mounted_with_clock(made, m, ahead_s):
+            pass
+        shutil.copytree(folder, tmp_path / "backup")
+        with clusters.mounted(made.directory, m):
+            (m / "changed").write_text("new")
+        shutil.rmtree(folder)
+        (tmp_path / "backup").rename(folder)
+        with clusters.mounted(made.directory, m):
+            assert (m / "kept").read_text() == "old"
+            with pytest.raises(OSError, match="Input/output error"):
+                (m / "changed").read_text()
