@@ -22,7 +22,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iter
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import BinaryIO, Final, NamedTuple
 
 import trio
 
@@ -30,6 +30,7 @@ from qunfs.base.paths import give_to_owner, read_small, replacing, sync_director
 from qunfs.driver.nurseries import background
 from qunfs.driver.wall_clock import WALL
 from qunfs.nfs.types import fattr3
+from qunfs.vfs.background_free import NO_ROOM
 
 log = logging.getLogger(__name__)
 
@@ -186,17 +187,29 @@ class PowerCuts:
     def note(self, since: int | None) -> None:
         """Record that writes after ``since`` may be unsynced, or a clean shutdown if it is None.  Raises OSError."""
         self.spans = [span.ended() for span in self.spans]
-        with replacing(self._path, "draft") as draft:
-            draft.unlink(missing_ok=True)
-            with draft.open("x") as file:
-                give_to_owner(draft)
-                inode = os.fstat(file.fileno()).st_ino
-                note = {"format": _FORMAT, "inode": inode, "cache": self._cache, "since": since, "cuts": self.spans}
-                note |= {"complete": WALL.now() if since is None else self._began, "store": self._store_ctime()}
-                print(json.dumps(note), file=file, flush=True)
-                os.fsync(file.fileno())
+        try:
+            with replacing(self._path, "draft") as draft:
+                draft.unlink(missing_ok=True)
+                with draft.open("xb") as file:
+                    give_to_owner(draft)
+                    self._write(file, since)
+        except OSError as error:
+            if error.errno not in NO_ROOM or not self._path.exists():
+                raise
+            # With the old note, a move to a larger disk would make every file that has changed since seem outdated.
+            with open(os.open(self._path, os.O_WRONLY | os.O_NOFOLLOW), "wb") as file:
+                self._write(file, since)
         os.utime(self._path, follow_symlinks=False)  # The rename has made the ctime differ from the mtime.
         sync_directory(self._path.parent)
+
+    def _write(self, file: BinaryIO, since: int | None) -> None:
+        """Write and sync the note.  Spaces cover the rest of a longer one, so that one write replaces it."""
+        status = os.fstat(file.fileno())
+        note = {"format": _FORMAT, "inode": status.st_ino, "cache": self._cache, "since": since, "cuts": self.spans}
+        note |= {"complete": WALL.now() if since is None else self._began, "store": self._store_ctime()}
+        file.write(json.dumps(note).ljust(status.st_size - 1).encode() + b"\n")
+        file.flush()
+        os.fsync(file.fileno())
 
     def striking(self, told: fattr3, contents: os.stat_result | None = None) -> list[PowerCutSpan]:
         """Return the power cuts that may have affected a file: it changed shortly before, and its contents not since.

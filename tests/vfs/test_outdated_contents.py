@@ -1,5 +1,6 @@
 """Copies of a contents folder, beside the original or in its place."""
 
+import errno
 import json
 import os
 import subprocess
@@ -403,6 +404,21 @@ def as_of_earlier_release(path):
     del note["complete"], note["store"]
     path.write_text(json.dumps(note))
     os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+
+async def test_a_folder_that_is_moved_off_a_full_disk_keeps_its_last_changes(site, monkeypatch):
+    def no_room(*_):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    (obj,) = await site.files(1)
+    with monkeypatch.context() as full:
+        full.setattr(power_cuts, "replacing", no_room)
+        async with site.mounted() as m:
+            await m.put(obj, b"9", 8)
+    assert power_cuts.PowerCuts(site.top / "live").copied is None
+    site.copy(target="moved")
+    async with site.mounted("moved") as m:
+        assert await m.get(obj) == b"balance 900"
 
 
 async def test_a_backup_from_an_earlier_release_is_dated_by_its_note(site):
