@@ -245,7 +245,7 @@ def test_a_crash_while_a_file_changes_hands(folder, monkeypatch, number):
     if ended:
         assert made == ["rename", "open", "fstat", "ftruncate", "rename", "close", *CREATION]
         os.close(fd)
-    os.close(store._lock_fd)  # as the end of the process does
+    store._descriptors.close()  # as the end of the process does
     again = ContentStore(folder)
     assert not path_of(folder, NEW).exists() or path_of(folder, NEW).read_bytes() == b""
     assert not path_of(folder, OLD).exists() or path_of(folder, OLD).read_bytes() in (b"old", b"")
