@@ -46,7 +46,7 @@ async def publish(cluster: Callable[[], Cluster], record: Callable[[], MountReco
     while True:
         pause_s = RENEW_S
         try:
-            await _publish(cluster(), record)
+            await _publish(cluster, record)
         except* Moved:
             pause_s = LOOK_S
         except* (QunfsError, OSError) as errors:
@@ -54,8 +54,9 @@ async def publish(cluster: Callable[[], Cluster], record: Callable[[], MountReco
         await trio.sleep(pause_s)
 
 
-async def _publish(cluster: Cluster, record: Callable[[], MountRecord]) -> None:
-    client = record().client
+async def _publish(present: Callable[[], Cluster], record: Callable[[], MountRecord]) -> None:
+    """Publish the record.  Raises Moved if the cluster gets other servers, or its directory another path."""
+    cluster, client = present(), record().client
     if cluster.client(client).rights != "rw":
         return
     registers = Registers(cluster, u_dissemination(cluster.t), client)
@@ -68,8 +69,12 @@ async def _publish(cluster: Cluster, record: Callable[[], MountRecord]) -> None:
             await notices.post(registers, _register(client, place), client, fields)
             with trio.move_on_after(RENEW_S):
                 await trio.sleep(LOOK_S * random.uniform(0.5, 1))  # noqa: S311 - parts mounts that chose the same slot
-                while place == before and _urgent_fields(record()) == _urgent_fields(told):  # noqa: ASYNC110 - no event exists
+                while present().directory == cluster.directory:
+                    if place != before or _urgent_fields(record()) != _urgent_fields(told):
+                        break
                     await trio.sleep(LOOK_S)
+                else:
+                    raise Moved
 
 
 def _urgent_fields(record: MountRecord) -> object:

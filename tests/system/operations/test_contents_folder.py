@@ -12,10 +12,13 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
+import trio
 
 from qunfs import cluster
 from qunfs.cluster import config_updates
+from qunfs.driver.registers import open_registers
 from qunfs.host import mounts, processes
+from qunfs.upkeep import mount_heartbeats
 from tests.compat.released.looking import nfs_server
 from tests.support.clusters import up
 from tests.support.commands import here, told
@@ -141,6 +144,11 @@ def test_a_mount_follows_a_move_and_leaves_the_next_cluster_alone(tmp_path):
         assert (told("fsck", moved)["faults"], len(list(folder.glob("data/*/*")))) == ([], 2)
 
 
+async def published_directories(directory):
+    async with open_registers(cluster.load(directory)) as registers:
+        return [record["directory"] for record in await mount_heartbeats.mounts_of(registers, "client-1")]
+
+
 def test_replicated_contents_stay_writable_after_a_move(tmp_path):
     old, moved, m, data = tmp_path / "c", tmp_path / "moved", tmp_path / "m", os.urandom(300_000)
     done("init", old, "-b", "0", "--contents", "replicated")
@@ -154,6 +162,7 @@ def test_replicated_contents_stay_writable_after_a_move(tmp_path):
         old.rename(moved)
         other = cluster.create(old, b=0, clients=1)
         (m / "new").write_bytes(data)
+        eventually(lambda: trio.run(published_directories, moved), lambda found: str(moved) in found)
         done("umount", m)
         done("mount", moved, m)
         assert (m / "new").read_bytes() == data
