@@ -1,7 +1,7 @@
 """Keep the cached pages of open files no older than the attribute timeout (docs/internals/file-layer.md).
 
-The kernel can do this itself (FUSE_CAP_AUTO_INVAL_DATA), but then it drops all pages whenever the mtime changes, even
-for the mount's own writes.  Without that option it serves cached pages unchecked.  So the mount polls the files that
+The kernel can check them itself (FUSE_CAP_AUTO_INVAL_DATA), but not for mappings, and only by size and mtime, which the
+mount's own writes change too.  Without that option it serves cached pages unchecked.  So the mount polls the files that
 have cached pages, and drops the pages if another client has changed a file or the replicas have not replied in time.
 """
 
@@ -20,7 +20,7 @@ from qunfs.vfs.files import FileTable
 from qunfs.vfs.open_file import OpenFile
 
 TIMEOUT_MIN_S: Final = 1.0
-"""Minimum attribute timeout for polling.  Below it, polls would be too frequent, so the kernel checks the pages."""
+"""The shortest timeout that polls keep, or they would be too frequent.  Below it, the kernel also checks each read."""
 TICK_S: Final = 0.1
 _POLL_AFTER: Final = 0.35
 """Fraction of the attribute timeout after which a file is polled.  The rest is left for the reply."""
