@@ -15,6 +15,7 @@ from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.fuse_client.binding.handlers import Write
 from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
 from qunfs.fuse_client.caller_syscalls import FULL_BYTES
+from qunfs.fuse_client.failed_writes import FailedWrites
 from qunfs.fuse_client.page_cache import PageCacheIO
 from qunfs.fuse_client.page_cache import reader_of as thread_of
 from qunfs.host import proc_files
@@ -587,3 +588,30 @@ async def test_a_dirty_page_does_not_undo_an_appenders_write_in_place(mount, mon
     await pages.read(log, 0, 4096)
     await pages.write(log, Write(1, 1, 0, 0, 0, b"O", os.O_RDWR, False), True)
     assert await pages.read(log, 0, 4096, direct=True) == b"OlD"
+
+
+@pytest.mark.parametrize("replicated", [False, True])
+@pytest.mark.parametrize(("offset", "drops"), [(0, True), (4096, False)], ids=["its page", "another page"])
+async def test_a_write_drops_a_page_that_is_read_while_it_waits(mount, told, replicated, offset, drops):
+    async def read_and_write():
+        await pages.read(reader, offset, 4096)
+        return await pages.write(handle, request, False)
+
+    obj, reader, pages = await reader_of(one := mount(replicated))
+    handle, request = await one.open(obj), Write(1, 7, 0, 0, 1, b"L", os.O_RDWR, False)
+    await pages.guard_pages(handle.file, request, read_and_write())
+    assert told == [drop_pages(obj, 1, 1)] * drops
+
+
+@pytest.mark.parametrize("replicated", [False, True])
+async def test_an_append_overwrites_nothing_after_one_that_was_written_but_failed(mount, replicated):
+    async def write_and_fail():
+        await pages.write(log, request, replicated)
+        raise OSError(errno.EIO, "the sync has failed")
+
+    obj, _, pages = await reader_of(one := mount(replicated))
+    log, request = await one.open(obj, APPEND), append_of(3, b"failed;")
+    with pytest.raises(OSError, match="the sync has failed"):
+        await FailedWrites(one.files, one.kernel, pages).write(log, request, replicated, write_and_fail())
+    await pages.write(log, append_of(3, b"next"), replicated)  # The kernel's size has not grown.
+    assert await one.get(obj) == b"oldfailed;next"

@@ -213,6 +213,25 @@ def test_reading_a_read_only_mount_moves_no_access_time(machines, paths):
         assert (top / paths[0].name).stat().st_atime_ns == before
 
 
+@pytest.mark.parametrize("options", ["ro", "attr_timeout=0"])
+def test_open_files_and_mappings_show_a_change_that_keeps_size_and_mtime(machines, paths, options):
+    def overwrite(data):
+        write(paths[1], data)
+        os.utime(paths[1], (1, 1))
+
+    overwrite(b"one")
+    with (
+        machines.mounted(3, options) as top,
+        opened(top / paths[0].name, os.O_RDONLY) as fd,
+        mmap.mmap(fd, 0, prot=mmap.PROT_READ) as mapped,
+    ):
+        assert mapped[:3] == b"one"
+        overwrite(b"two")
+        eventually(lambda: mapped[:3] == b"two")
+        overwrite(b"new")
+        eventually(lambda: read(fd)[:3] == b"new")
+
+
 def test_writes_and_touches_get_times_in_their_order(machines):
     with machines.mounted(3, "writeback") as top:
         (top / "job").mkdir()
