@@ -40,6 +40,7 @@ def told(monkeypatch):
         calls.extend(notifications)
 
     monkeypatch.setattr(to_kernel, "send", send)
+    monkeypatch.setattr(to_kernel, "send_in_steps", lambda notification, _: send(notification))
     return calls
 
 
@@ -197,6 +198,25 @@ async def test_news_may_come_before_a_thread_wakes_and_while_its_read_is_queued(
     with pytest.raises(pyfuse3.FUSEError):
         await pages.read(handle, 0, 4096, caller)
     assert await pages.read(handle, 0, 4096, caller) == b"x"
+
+
+async def test_a_drop_that_waits_for_a_short_read_does_not_fail_its_repetition(
+    autojump_clock, mount, nursery, monkeypatch
+):
+    """The kernel repeats a read page by page, so a second failure would give the program a short count."""
+
+    async def block(_notification, on_begun):
+        on_begun()
+        await trio.sleep_forever()
+
+    handle, pages = await shortened_under(mount, mount())
+    await pages.read(handle, 0, 1, 7)
+    monkeypatch.setattr(to_kernel, "send_in_steps", block)
+    nursery.start_soon(pages.send_mapped, handle.file)
+    await trio.testing.wait_all_tasks_blocked()
+    with pytest.raises(pyfuse3.FUSEError):
+        await pages.read(handle, 0, 8192, 7)
+    assert await pages.read(handle, 0, 4096, 7) == b"x"
 
 
 async def test_a_lock_on_another_file_also_shows_that_the_kernel_takes_the_smaller_size(mount, told):
