@@ -13,7 +13,7 @@ import trio.testing
 from qunfs.fuse_client import caller_syscalls
 from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.fuse_client.binding.handlers import Write
-from qunfs.fuse_client.binding.notifications import drop_pages, store, to_kernel
+from qunfs.fuse_client.binding.notifications import drop_pages, extend, to_kernel
 from qunfs.fuse_client.caller_syscalls import FULL_BYTES
 from qunfs.fuse_client.failed_writes import FailedWrites
 from qunfs.fuse_client.page_cache import PageCacheIO
@@ -60,7 +60,7 @@ async def test_pages_go_before_the_size_grows_and_no_answer_raises_it_sooner(mou
     await mount().put(obj, b"new!", flags=APPEND)
     attributes = (await one.service.getattr(ALICE, obj)).obj_attributes
     one.files.learn(attributes, 0.0)
-    for expected in ([drop_pages(obj), store(obj, 6, b"!"), drop_pages(obj)], []):
+    for expected in ([drop_pages(obj), extend(obj, 7), drop_pages(obj)], []):
         told.clear()
         news = one.kernel.size_of(obj).generation
         one.kernel.answered(obj, attributes.size, one.files.find)
