@@ -302,3 +302,14 @@ async def test_other_local_writes_that_an_open_drops_are_an_error(mount):
     await one.open(obj, APPEND)
     with pytest.raises(StatusError, match="REMOTE"):
         await one.io.flush(handle)
+
+
+async def test_a_read_also_commits_the_append_that_arrives_right_after_its_commit(mount, monkeypatch):
+    async def append_more(_obj):
+        monkeypatch.undo()
+        await mount().put(obj, b"theirs;", flags=APPEND)
+        await one.write(handle, 0, b"more;")
+
+    obj, handle = await appending_to(one := mount())
+    monkeypatch.setattr(one.io.notes, "take_back", append_more)  # A commit may wait there, without the file's lock.
+    assert await one.io.read(handle, 0, 99) == b"old;mine;theirs;more;"
