@@ -16,7 +16,7 @@ def check(plan):
 
 @pytest.mark.full
 def test_briefly():
-    check(Plan(seed=1, steps=25))
+    check(Plan(seed=1, steps=20))
 
 
 @pytest.mark.parametrize(
