@@ -121,3 +121,13 @@ async def test_a_closed_file_keeps_its_pages_without_polls(reader, autojump_cloc
     assert not reader.one.kernel.watched
     await trio.sleep(2 * IDLE_S)
     assert not reader.dropped
+
+
+async def test_a_read_of_a_polled_file_does_not_repeat_the_kernels_check(reader):
+    kernel, file = reader.one.kernel, reader.handle.file
+    reader.one.files.inodes.forget(reader.obj)
+    assert kernel.must_confirm(file)
+    kernel.checks_reads = True
+    assert not kernel.must_confirm(file)
+    kernel.unwatch(file)
+    assert kernel.must_confirm(file)
