@@ -10,7 +10,7 @@ import pyfuse3
 import pytest
 import trio.testing
 
-from qunfs.fuse_client import caller_syscalls
+from qunfs.fuse_client import caller_syscalls, page_cache
 from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.fuse_client.binding.handlers import Write
 from qunfs.fuse_client.binding.notifications import drop_pages, extend, to_kernel
@@ -635,3 +635,12 @@ async def test_an_append_overwrites_nothing_after_one_that_was_written_but_faile
         await FailedWrites(one.files, one.kernel, pages).write(log, request, replicated, write_and_fail())
     await pages.write(log, append_of(3, b"next"), replicated)  # The kernel's size has not grown.
     assert await one.get(obj) == b"oldfailed;next"
+
+
+async def test_a_write_ends_on_a_kernel_that_keeps_its_pages_locked(mount, monkeypatch):
+    obj, _, pages = await reader_of(one := mount())
+    handle, request = await one.open(obj), Write(1, 7, 0, 0, 0, bytes(4096), os.O_RDWR, False, is_refilled=True)
+    monkeypatch.setattr(page_cache, "_UNLOCKS_WRITTEN_PAGES", False)
+    monkeypatch.setattr(to_kernel, "send", lambda _: trio.Event().wait())
+    with trio.fail_after(PATIENCE_S):
+        assert await pages.guard_pages(handle.file, request, pages.write(handle, request, False)) == 4096
