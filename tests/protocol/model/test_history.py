@@ -143,8 +143,9 @@ def test_truncated_and_extended_histories(cut: int) -> None:
 @pytest.mark.quick
 def test_what_follows_from_the_kind() -> None:
     """METHOD: src = lt, bot = cur = lt_co.  BARRIER: cur = lt.  A COPY of a repairable record inherits src and bot."""
-    assert (METHOD_1.src, METHOD_1.bot, METHOD_1.cur) == (METHOD_1.lt, METHOD_1.lt_co, METHOD_1.lt_co)
-    assert BARRIER_2.cur == (BARRIER_2.lt,)
+    made = method(METHOD_1.lt, METHOD_1.objects, METHOD_1.lt_co)  # The constants are older than a mutant.
+    assert (made.src, made.bot, made.cur) == (METHOD_1.lt, METHOD_1.lt_co, METHOD_1.lt_co)
+    assert barrier(BARRIER_2.lt, BARRIER_2.objects, BARRIER_2.lt_co).cur == (BARRIER_2.lt,)
     starts = copy(timestamp(3), (OBJ,), (timestamp(1),), (timestamp(2, is_barrier=True),))
     assert (starts.src, starts.bot, starts.starts_segment) == (starts.lt, (timestamp(1),), True)
     goes_on = copy(timestamp(3), (OBJ,), (timestamp(1),), (timestamp(2, is_barrier=True),), continues=METHOD_1)
