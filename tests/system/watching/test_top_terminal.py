@@ -8,12 +8,15 @@ import subprocess
 import termios
 from pathlib import Path
 
+import pytest
+
 from qunfs import cluster
 from tests.support.programs import QUNFS, eventually
 
 TAKEN, GIVEN_BACK = b"\033[?1049h", b"\033[?1049l"
 
 
+@pytest.mark.quick
 def test_after_ctrl_z_and_after_sigterm(tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
     before, shown = termios.tcgetattr(theirs), bytearray()
