@@ -22,7 +22,6 @@ from tests.support.upkeep_cluster import AT_ONCE, DATA, UpkeepCluster, User, del
 pytestmark = pytest.mark.full
 
 
-@pytest.mark.quick
 @pytest.mark.usefixtures("patient_clients")
 def test_garbage_goes_after_the_grace_and_nothing_else_does(house: UpkeepCluster) -> None:
     house.do(User.write, b"file", DATA + b"old")
