@@ -17,7 +17,7 @@ from qunfs.host import processes, serve_options, systemd_units
 from qunfs.protocol.model.errors import LocalError
 from qunfs.server.store import open_store
 from tests.support.clusters import ASYNC, up
-from tests.support.commands import here, run_here
+from tests.support.commands import here, run_here, told
 from tests.support.files_as_found import files_in
 from tests.support.programs import done, eventually, qunfs, said
 
@@ -62,7 +62,7 @@ def test_nothing_changes_while_the_linked_disk_is_missing(stopped: Cluster, tmp_
 def test_a_server_keeps_its_data_if_another_stops_at_the_same_time(tmp_path: Path, monkeypatch) -> None:
     run_here("init", c := tmp_path / "c", "-b", "0", "-t", "1")
     with up(c, *ASYNC) as made:
-        eventually(lambda: here("status", c)[0] == 0)
+        eventually(lambda: not told("status", c)["problem_details"])
         options, stop = processes.options_of(processes.replica_pid(made, 2)), systemd_units.stop
         monkeypatch.setattr(systemd_units, "stop", lambda loaded, servers: stop(loaded, [1, *servers]))
         with pytest.raises(LocalError):
@@ -92,7 +92,7 @@ def test_no_other_command_can_pass_the_guard_before_the_change_is_made(stopped, 
 def test_only_one_of_several_simultaneous_replacements_is_made(tmp_path: Path) -> None:
     run_here("init", c := tmp_path / "c", "-b", "0", "-t", "1")
     with up(c, *ASYNC), ThreadPoolExecutor(3) as pool:
-        eventually(lambda: here("status", c)[0] == 0)
+        eventually(lambda: not told("status", c)["problem_details"])
         codes = sorted(pool.map(lambda server: qunfs("server", "replace", c, server).returncode, "123"))
         assert (codes, cluster.load(c).version, len(list(c.glob("servers/*/data/old*")))) == ([0, 1, 1], 2, 1)
 
@@ -101,7 +101,7 @@ def test_only_one_of_several_simultaneous_replacements_is_made(tmp_path: Path) -
 def test_a_rebuilt_server_keeps_its_options(tmp_path: Path) -> None:
     run_here("init", c := tmp_path / "c", "-b", "0", "-t", "1")
     with up(c, *ASYNC, "--metrics", "0") as made:
-        eventually(lambda: here("status", c)[0] == 0)
+        eventually(lambda: not told("status", c)["problem_details"])
         done("rebuild", c, "--server", 2, "--from-nothing")
         assert processes.options_of(processes.replica_pid(made, 2)) == [*ASYNC, "--metrics", "0+"]
         assert f"qunfs up {c} --durability async --metrics 0+;" in said("server", "replace", c, 2)

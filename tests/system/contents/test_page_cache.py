@@ -398,6 +398,7 @@ def test_a_new_descriptor_truncates_to_the_size_that_was_cached_before(full, fla
     assert full[0].stat().st_size == old
     os.truncate(full[1], new)
     before = full[1].stat().st_mtime_ns
+    eventually(lambda: time.time_ns() > before + 20_000_000)  # Changes within one clock tick may share an mtime.
     with opened(full[0], flags) as fd:
         os.ftruncate(fd, old)
         assert os.fstat(fd).st_mtime_ns > before
