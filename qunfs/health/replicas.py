@@ -22,7 +22,7 @@ from qunfs.objects.ids import part_of_files
 from qunfs.protocol.model.errors import LocalError, ahead_or_behind
 from qunfs.protocol.model.evidence import Finding, Ground, is_vouched_for, text_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.quorum import ThresholdQuorums, completing, mask_of, servers_of
+from qunfs.protocol.model.quorum import ThresholdQuorums, completing, is_between_correct, mask_of, servers_of
 from qunfs.scan.replica_status import ReplicaStatus
 
 Answers = Sequence[Mapping[str, Any] | None]
@@ -243,13 +243,8 @@ def skewed_clocks(status: ClusterStatus) -> dict[int | None, str]:
 def clock_correction_s(status: ClusterStatus) -> float:
     """Return the least change that puts this machine's clock between two correct replicas' clocks, or 0 if unknown."""
     ahead = {server: one.clock_ahead_s for server, one in status.replicas.items() if one.clock_ahead_s is not None}
-
-    def is_between_correct(seconds: float) -> bool:
-        below = mask_of([server for server in ahead if ahead[server] <= seconds])
-        above = mask_of([server for server in ahead if ahead[server] >= seconds])
-        return status.cluster.quorums.exceeds_faulty(below) and status.cluster.quorums.exceeds_faulty(above)
-
-    return min(filter(is_between_correct, (0.0, *ahead.values())), key=abs, default=0.0)
+    trusted = [one for one in (0.0, *ahead.values()) if is_between_correct(status.cluster.quorums, ahead, one)]
+    return min(trusted, key=abs, default=0.0)
 
 
 def clock_warnings(status: ClusterStatus) -> list[str]:

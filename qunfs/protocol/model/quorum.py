@@ -9,7 +9,7 @@ quorum.  A *view* is a quorum with no server to spare.
 """
 
 from abc import ABCMeta, abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import combinations
 
 from qunfs.protocol.model.errors import LocalError
@@ -31,6 +31,13 @@ def servers_of(mask: int) -> list[int]:
         servers.append(low.bit_length() - 1)
         mask ^= low
     return servers
+
+
+def is_between_correct(quorums: "QuorumSystem", values: Mapping[int, float], value: float) -> bool:
+    """Return whether a value lies between those that two correct servers gave.  ``values`` is indexed by server."""
+    below = mask_of([server for server in values if values[server] <= value])
+    above = mask_of([server for server in values if values[server] >= value])
+    return quorums.exceeds_faulty(below) and quorums.exceeds_faulty(above)
 
 
 def completing(suffices: Callable[[int], bool], servers: Iterable[int]) -> int | None:

@@ -17,7 +17,7 @@ def wrong_clocks_are_kept() -> None:
 @mutant("the time lies between correct clocks", WHERE, f"{TESTS}a_liar_does_not_choose_the_time")
 def any_replica_sets_the_time() -> None:
     """A liar keeps a client's clock wrong."""
-    returns(update._is_between_correct, True)
+    returns(update.is_between_correct, True)
 
 
 @mutant(
