@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
 
 _SOURCE: Final = "qunfs:"
-ASK_FAILURES: Final = b"failures"
-"""The request, at a mount's :func:`trace_address`, for the errors that it has returned to programs."""
 
 
 def mount_of(path: Path, remedy: str) -> tuple[Path, Path]:

@@ -3,8 +3,6 @@
 The tracer sends the pid of the process to trace with its descendants, or 0 for all processes.  The mount replies with
 JSON lines: an empty object when tracing starts, one for each operation, and the totals after the tracer has shut down
 its side of the connection.
-
-A benchmark sends the word "failures" instead, and gets one JSON object with the counts of failed requests.
 """
 
 import contextlib
@@ -21,13 +19,10 @@ from typing import Any, Final, cast
 import msgpack
 import trio
 
-from qunfs.admin.mounts import ASK_FAILURES, trace_address
+from qunfs.admin.mounts import trace_address
 from qunfs.driver.client import QuClient
-from qunfs.driver.holder import LeaseHoldingClient
 from qunfs.driver.observing import CompletedOperation
-from qunfs.fuse_client.binding.handlers import failures
 from qunfs.fuse_client.binding.interrupts import requester
-from qunfs.host.mounts import REFUSED
 from qunfs.host.proc_files import read_whole, start_read
 from qunfs.net.unix_sockets import is_trusted
 from qunfs.nfs.calls import parse_answer
@@ -53,12 +48,8 @@ async def serve_tracers(mountpoint: Path, core: QuClient, of_blocks: Callable[[]
     async def serve(stream: trio.SocketStream) -> None:
         with contextlib.suppress(trio.BrokenResourceError, ValueError):
             if is_trusted(cast(socket.socket, stream.socket)):
-                if (request := await stream.receive_some(16)) == ASK_FAILURES:
-                    await stream.send_all(json.dumps(_failures(core)).encode())
-                else:
-                    await _TraceSession(int(request)).serve(
-                        stream, core, lambda: Counter(core.statistics() | of_blocks())
-                    )
+                tracer = _TraceSession(int(await stream.receive_some(16)))
+                await tracer.serve(stream, core, lambda: Counter(core.statistics() | of_blocks()))
 
     with trio.socket.socket(socket.AF_UNIX) as listener:
         try:
@@ -68,11 +59,6 @@ async def serve_tracers(mountpoint: Path, core: QuClient, of_blocks: Callable[[]
             log.warning("this mount cannot be traced: %s", error.strerror)
             return
         await trio.serve_listeners(serve, [trio.SocketListener(listener)])
-
-
-def _failures(core: QuClient) -> dict[str, tuple[int, str]]:
-    refused = core.holder.sender.refused if isinstance(core, LeaseHoldingClient) else 0
-    return failures | ({REFUSED: (refused, "")} if refused else {})
 
 
 class _TraceSession:

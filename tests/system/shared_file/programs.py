@@ -221,10 +221,14 @@ class Program:
         self.report.counts["appends" if count == readable else "short appends" if count else "failed appends"] += 1
 
     def follow(self) -> None:
-        """Read more of the log.  Through the page cache, that would race with the appends."""
+        """Read more of the log.  Through the page cache, that would race with the appends.
+
+        The kernel continues a short direct read from its cache, so ask only for what is there, in one request.
+        """
         with self._failures():
-            followed = self.report.followed
-            followed += os.pread(self._open(os.O_RDONLY | os.O_DIRECT), ALL, LOG_AT + len(followed))
+            fd, followed = self._open(os.O_RDONLY | os.O_DIRECT), self.report.followed
+            start = LOG_AT + len(followed)
+            followed += os.pread(fd, max(0, min(ALL // 2, os.fstat(fd).st_size - start)), start)
             self.report.counts["reads checked"] += 1
 
     # --- under locks --------------------------------------------------------------------------------------------------
