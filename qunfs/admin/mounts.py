@@ -60,6 +60,11 @@ def trace_address(mountpoint: Path, pid: int) -> str:
     return f"\0qunfs-trace-{pid}-{mounts.device_at(mountpoint)}"
 
 
+def benchmark_address(mountpoint: Path, pid: int) -> str:
+    """Return the abstract Unix socket on which a mount accepts the runs of ``qunfs bench``."""
+    return f"{trace_address(mountpoint, pid)}-bench"
+
+
 def source_naming(contents: Path) -> str:
     """Encode a mount's local data directory as its source name, which stays in the mount table if it is killed."""
     return _SOURCE + quote(os.fsencode(contents))

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from types import FrameType
-from typing import Final, NoReturn
+from typing import Any, Final, NoReturn
 
 from qunfs import cluster
 from qunfs.cluster import Cluster
@@ -33,6 +33,7 @@ MOUNT_END_SECONDS_MAX: Final = 5.0
 REMOUNT_SECONDS_MAX: Final = 60.0
 """Timeout for unmounting.  It is long because a mount flushes all pending writes before it exits."""
 IN_USE_SECONDS_MAX: Final = 5.0
+_PLACES: Final = ("/tmp", "/var/tmp")  # noqa: S108 - each cluster gets a new private directory there
 
 
 class Interrupted(KeyboardInterrupt):
@@ -41,13 +42,17 @@ class Interrupted(KeyboardInterrupt):
 
 @contextlib.contextmanager
 def interruptible() -> Iterator[None]:
-    """Raise Interrupted in the ``with`` block on the first SIGINT, SIGTERM or SIGHUP, and ignore further signals."""
+    """Raise Interrupted in the ``with`` block on the first SIGINT, SIGTERM or SIGHUP, and ignore further signals.
+
+    SIGHUP stays ignored if it is ignored now, as under nohup.
+    """
 
     def on_signal(number: int, frame: FrameType | None) -> NoReturn:  # noqa: ARG001 - signal handler signature
         _ignore_interruptions()
         raise Interrupted(signal.Signals(number).name)
 
-    before = {number: signal.signal(number, on_signal) for number in INTERRUPTIONS}
+    heeded = [one for one in INTERRUPTIONS if one != signal.SIGHUP or signal.getsignal(one) != signal.SIG_IGN]
+    before = {number: signal.signal(number, on_signal) for number in heeded}
     try:
         yield
     except Interrupted as interruption:
@@ -148,7 +153,7 @@ def temporary_system(
 ) -> Iterator[System]:
     """Create and mount a temporary cluster for the duration of the ``with`` block.
 
-    Its files go below ``where``, or by default in the system's temporary directory.  ``on_step`` receives progress
+    Its files go below ``where``, or by default below :func:`default_place`.  ``on_step`` receives progress
     messages, and ``mount_options`` is passed to the mount with -o.  Raises LocalError if setup fails.
 
     Use this inside :func:`interruptible`, so that the cluster is stopped and removed however the block ends.
@@ -200,7 +205,7 @@ def temporary_replicas(
 @contextlib.contextmanager
 def temporary_directory(where: Path | None = None, on_step: Callable[[str], object] = _ignore_step) -> Iterator[Path]:
     """Create a temporary directory.  On exit, stop all processes and mounts that use it, and remove it."""
-    directory = Path(where or tempfile.gettempdir()).absolute() / f"qunfs-{os.getpid()}-{secrets.token_hex(4)}"
+    directory = Path(where or default_place()).absolute() / f"qunfs-{os.getpid()}-{secrets.token_hex(4)}"
     try:
         try:
             directory.mkdir(mode=0o700)
@@ -213,6 +218,20 @@ def temporary_directory(where: Path | None = None, on_step: Callable[[str], obje
             tear_down(directory)
     finally:  # Tear down again, in case a signal arrived between the end of the block and the first tear_down().
         tear_down(directory)
+
+
+def default_place() -> Path:
+    """Return where temporary clusters go: $TMPDIR if it is set, or else /tmp or /var/tmp, whichever is on a disk."""
+    usual = Path(tempfile.gettempdir())
+    places = [] if os.environ.get("TMPDIR") else [Path(one) for one in (usual, *_PLACES) if os.access(one, os.W_OK)]
+    return next((one for one in places if not storage_of(one)["in_memory"]), usual)
+
+
+def storage_of(directory: Path) -> dict[str, Any]:
+    """Return the result fields that name a directory's file system, and say whether that is in memory."""
+    mountpoint, kind = mounts.mount_of(directory.resolve())
+    is_ram_disk = (mounts.source_at(mountpoint) or "").startswith(("/dev/zram", "/dev/ram"))
+    return {"file_system": kind, "in_memory": is_ram_disk or kind in ("tmpfs", "ramfs", "devtmpfs")}
 
 
 def scratch_name() -> str:

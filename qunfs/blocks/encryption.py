@@ -6,6 +6,9 @@ constant.  Each volume has its own key for salts, so equal blocks in different v
 """
 
 import errno
+import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from blake3 import blake3
@@ -28,12 +31,22 @@ class ContentsCipher:
     """The cipher for blocks, keyed with the contents key that the clients share."""
 
     def __init__(self, key: bytes) -> None:
-        self._for_salts = blake3(key, derive_key_context="qunfs blocks 1 salts").digest()
+        self._for_salts = [blake3(key, derive_key_context="qunfs blocks 1 salts").digest()]
+        """The keys for salts, of which the last is in use."""
         self._for_keys = blake3(key, derive_key_context="qunfs blocks 1 keys").digest()
+
+    @contextmanager
+    def unlike_earlier_blocks(self) -> Iterator[None]:
+        """Use new salts during the ``with`` block, so that no block equals one from outside it.  All can be read."""
+        self._for_salts.append(key := secrets.token_bytes(KEY_BYTES))
+        try:
+            yield
+        finally:
+            self._for_salts.remove(key)
 
     def seal(self, plain: bytes, volume: int = 0) -> bytes:
         """Encrypt a block of a file in ``volume`` into the form that servers store."""
-        key = self._for_salts
+        key = self._for_salts[-1]
         if volume:
             key = blake3(key + volume.to_bytes(8), derive_key_context="qunfs blocks 1 volume salts").digest()
         salt = blake3(plain, key=key).digest(_SALT_BYTES)

@@ -40,6 +40,7 @@ _SYNONYMS: Final = {
     "snapshot create": "snapshot take",
 }
 """Map from words that other programs use to the commands here.  Similar spelling would suggest the wrong ones."""
+_JOBS: Final = {"--run": "your command", "--config": "a PostMark file", "--directory": "a directory to run in"}
 
 
 class _HelpByTaskGroup(TyperGroup):
@@ -56,8 +57,10 @@ class _HelpByTaskGroup(TyperGroup):
         except UsageError as error:
             error.message = error.message.removeprefix("Value error, ")
             if ctx.parent is None and ctx.invoked_subcommand in ("bench", "demo") and "extra argument" in error.message:
-                has_option = error.ctx and any("--cluster" in one.opts for one in error.ctx.command.params)
-                error.message += ". It starts its own cluster" + (", unless you give --cluster." if has_option else ".")
+                flags = {flag for one in (error.ctx.command.params if error.ctx else ()) for flag in one.opts}
+                error.message += "".join(f". Give {what} with {flag}" for flag, what in _JOBS.items() if flag in flags)
+                unless = ", unless you give --cluster" * ("--cluster" in flags)
+                error.message += f". It starts its own cluster{unless}."
             raise
 
     def format_commands(self, ctx: "Context", formatter: "HelpFormatter") -> None:

@@ -90,6 +90,7 @@ def _fuse_options(request: MountRequest) -> "MountOptions":
 async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) -> bool:
     """Serve the live file system, and return False if a signal arrived before it was mounted."""
     import qunfs.fuse_client.mount
+    from qunfs.daemons.benchmark_runs import serve_benchmarks
     from qunfs.daemons.block_access import block_access
     from qunfs.daemons.trace_source import serve_tracers
     from qunfs.delegation.holder import Mode
@@ -132,6 +133,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
                 blocks.yield_to(_fuse_descriptor())
             nursery.start_soon(serve_tracers, request.mountpoint, core, blocks.statistics if blocks else dict)
             nursery.start_soon(_try_mountpoint, request, core, announce)
+            nursery.start_soon(serve_benchmarks, request.mountpoint, access.seal if access else None, gauges[REFUSED])
             nursery.start_soon(keep_folder_clean, core, request.contents)
 
         def give_up(task: trio.lowlevel.Task) -> bool:

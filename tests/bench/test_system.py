@@ -1,5 +1,7 @@
+import signal
 import subprocess
 import sys
+import tempfile
 import threading
 from pathlib import Path
 
@@ -8,6 +10,7 @@ import pytest
 from qunfs.bench import system
 from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
+from tests.support.disks import disk
 from tests.support.programs import needs_fuse
 
 pytestmark = pytest.mark.full
@@ -82,3 +85,22 @@ def test_unmounting_waits_a_while_for_whoever_looks_in(tmp_path: Path, monkeypat
             threading.Timer(0.5, visitor.terminate).start()
             system.unmount(made)
         assert mounts.filesystem_at(made.mountpoint) is None
+
+
+@pytest.mark.parametrize("chosen", [False, True])
+def test_clusters_go_to_a_disk_unless_the_user_chooses(tmp_path, monkeypatch, chosen):
+    with disk(tmp_path / "memory", "size=1m") as memory:
+        monkeypatch.setattr(tempfile, "tempdir", str(memory))
+        monkeypatch.setenv("TMPDIR", str(memory) * chosen)
+        place = system.default_place()
+        assert (place == memory, system.storage_of(place)["in_memory"]) == (chosen, chosen)
+
+
+def test_nohup_protects_a_benchmark():
+    before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    try:
+        with system.interruptible():
+            assert signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
+            assert callable(signal.getsignal(signal.SIGTERM))
+    finally:
+        signal.signal(signal.SIGHUP, before)

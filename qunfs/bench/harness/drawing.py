@@ -6,6 +6,7 @@ colour.
 """
 
 import io
+import sys
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import cycle
@@ -81,7 +82,7 @@ def require_matplotlib() -> None:
     try:
         import matplotlib
     except ImportError as error:
-        raise LocalError("plots need matplotlib; install the extra: pip install 'qunfs[bench]'") from error
+        raise LocalError(f"plots need matplotlib; install it into the environment {sys.prefix}") from error
     matplotlib.use("Agg")
 
 
@@ -178,13 +179,13 @@ class Panel(NamedTuple):
     y_label: str
 
 
-def shares_plot(panels: Sequence[Panel]) -> "Figure":
-    """Return a figure that stacks the panels in one column, narrow enough for a phone screen."""
+def shares_plot(panels: Sequence[Panel], *, is_wide: bool = False) -> "Figure":
+    """Return a figure that stacks the panels in one column, by default narrow enough for a phone screen."""
     import matplotlib
     from matplotlib.figure import Figure
 
     with matplotlib.rc_context(_RC):
-        figure = Figure(figsize=(3.6, 0.7 + 2.2 * len(panels)), layout="constrained")
+        figure = Figure(figsize=(7.2 if is_wide else 3.6, 0.7 + 2.2 * len(panels)), layout="constrained")
         grid = figure.subplots(len(panels), squeeze=False)
         for axes, (title, lines, x_names, y_label) in zip(grid.flat, panels, strict=True):
             _draw(axes, lines)

@@ -8,8 +8,9 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.bench.harness import passthrough
+from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.runs import ResourceSample
-from qunfs.bench.harness.servers import grown
+from qunfs.bench.harness.servers import ServerUsage, grown
 from qunfs.bench.system import System, mount, unmount
 from qunfs.host import mounts
 from qunfs.host.processes import wait_gone
@@ -36,7 +37,7 @@ class NoServers:
 
 def traffic(before: ResourceSample, after: ResourceSample, q: int) -> dict[str, float]:
     """Estimate a client's bytes, requests and round trips between two samples from the servers' counters."""
-    frames = _grown(before, after, "frames")
+    frames = sum(ServerUsage(before.servers, after.servers).requests)
     return {"wire_bytes": _grown(before, after, "wire_bytes"), "requests": frames, "round_trips": frames / q}
 
 
@@ -55,10 +56,11 @@ def variants_of(also: Sequence[str], options: str = "", name: str = "fuse") -> d
 def mounted_with(system: System, options: str) -> Iterator[Sequence[int]]:
     """Mount the cluster for the ``with`` block, and yield the PIDs of the mount processes.
 
-    If the block raises an exception, leave the unmounting to the cluster's teardown.
+    The block is a :func:`checked_run`.  If it raises an exception, leave the unmounting to the cluster's teardown.
     """
     mount(system, options)
-    yield system.mount_pids()
+    with checked_run(system.mountpoint):
+        yield system.mount_pids()
     unmount(system)
 
 

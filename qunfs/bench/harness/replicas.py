@@ -3,13 +3,14 @@
 import contextlib
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from pathlib import Path
 from typing import Any, Final
 
 import trio
 
 from qunfs.bench.harness.closed_loop import expected_error
 from qunfs.bench.harness.result_format import Figures
-from qunfs.bench.system import System
+from qunfs.bench.system import System, storage_of
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client
 from qunfs.health import status_queries
@@ -131,10 +132,17 @@ def configuration(system: System, workload: str, **more: object) -> Figures:
         "contents": "replicated" if system.cluster.replicates_contents else "local",
         "delay_ms": system.delay_ms,
         "cluster": None if system.is_temporary else str(system.cluster.directory),
+        **_storage(system),
         **({"mount_options": system.mount_options} if system.mount_options else {}),
         **more,
         "durability": system.durability,
     }
+
+
+def _storage(system: System) -> Figures:
+    """Describe the file system under the servers' data, which is unknown if they are on other machines."""
+    places = filter(Path.exists, map(system.cluster.data_directory, range(system.cluster.n)))
+    return next(map(storage_of, places), {"file_system": None, "in_memory": None})
 
 
 def running(system: System) -> Sequence[int]:

@@ -18,7 +18,7 @@ from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import FOREIGN_MAX, HEALTHY, WITHOUT_SERVERS, Figures
 from qunfs.bench.harness.rounds import set_ratio
 from qunfs.bench.harness.runs import FaultScope, Servers
-from qunfs.bench.system import System, scratch_name, uninterrupted
+from qunfs.bench.system import System, scratch_name, storage_of, uninterrupted
 from qunfs.protocol.model.errors import LocalError
 
 _SINGLE_CLIENT: Final = {"clients": 1, "processes": 1}
@@ -91,7 +91,7 @@ def rival(name: str, directory: Path) -> Iterator[BenchmarkTarget]:
 
 def _plain_directory(name: str, directory: Path, **more: object) -> BenchmarkTarget:
     """Return a benchmark target for a directory that needs no mounting."""
-    made = {"variant": name, **_SINGLE_CLIENT, **WITHOUT_SERVERS, **more}
+    made = {"variant": name, **_SINGLE_CLIENT, **WITHOUT_SERVERS, **storage_of(directory), **more}
     return BenchmarkTarget(made, directory, NoServers(), lambda: contextlib.nullcontext(()))
 
 

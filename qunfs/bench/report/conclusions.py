@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING
+from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, fault_of
 from qunfs.bench.harness.rounds import ROUNDS_MIN, Ratio
 from qunfs.bench.report.levels import (
     COMMAND,
@@ -39,15 +39,33 @@ def sentences(table: FaultLevelTable) -> list[str]:
 
 
 def warnings(table: FaultLevelTable) -> list[str]:
-    """Return warnings if other programs disturbed most of the table's runs, or a command hardly used the mount."""
+    """Return warnings about whatever makes the table's figures mean less than they seem to."""
     are_most = 2 * sum(table.is_disturbed(*cell) for cell in table.records) > len(table.records)
     found = ["Other programs disturbed most of these runs. Measure again on an idle machine."] if are_most else []
-    if any(map(_is_nearly_idle, table.of(COMMAND))):
+    commands = table.of(COMMAND)
+    if any(map(is_nearly_idle, commands)):
         found.append("The command hardly used the mount. Check that it does its work in its working directory.")
+    if any(one.get("left_running") for one in commands):
+        found.append(
+            '! The command left processes running, which were killed, so their work is missing. End it with "wait". '
+            'In sh, "&>FILE" starts a background job: write ">FILE 2>&1".'
+        )
+    if any(fault_of(one) == LYING for one in commands):
+        found.append("Each run has a new mount, which must find the liars anew. That weighs most on a short job.")
     return found
 
 
-def _is_nearly_idle(one: Figures) -> bool:
+def in_memory(documents: Sequence[Figures]) -> list[str]:
+    """Return a warning if any servers kept their data in memory."""
+    records = [one for made in documents for one in (*made.get("levels", ()), *made["results"])]
+    kinds = sorted({str(one["file_system"]) for one in records if one.get("in_memory") and one["b"] is not None})
+    remedy = "Put them on a disk, as with --in."
+    return [f"The servers kept their data in memory ({', '.join(kinds)}), where fsync does nothing. {remedy}"] * any(
+        kinds
+    )
+
+
+def is_nearly_idle(one: Figures) -> bool:
     """Return whether a command gave the mount little more work than a log file would."""
     busy = one["client_cpu_us_per_op"] / 1e6 / max(1, one["seconds"])
     return bool(busy < (0.05 if one["round_trips_per_op"] < 20 else 0.01))

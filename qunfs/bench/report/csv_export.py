@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, fault_of, significant
 from qunfs.bench.report import levels
+from qunfs.bench.report.conclusions import is_nearly_idle
 from qunfs.bench.report.levels import Figures
 
 _HEADINGS: Final = {
@@ -55,7 +56,10 @@ def _row(table: levels.FaultLevelTable, level: levels.Level, fault: str) -> Figu
             row[_HEADINGS[measure]] = table.value(level, fault, measure)
             row[f"{measure.name.lower()}_share_of_first"] = table.share(level, fault, measure)
     waits = {"p99_ms": table.p99_ms(level, fault), "stall_ms": table.stall_ms(level, fault)}
-    return row | waits | {"disturbed": any(table.is_disturbed(level, fault, measure) for measure in measures)}
+    row |= waits | {"disturbed": any(table.is_disturbed(level, fault, measure) for measure in measures)}
+    if levels.COMMAND in measures:
+        row |= levels.costs_of(one) | {"left_running": one.get("left_running"), "hardly_used": is_nearly_idle(one)}
+    return row | {name: one.get(name) for name in ("file_system", "in_memory")}
 
 
 def _state(one: Figures) -> dict[str, Any]:

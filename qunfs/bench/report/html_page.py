@@ -31,7 +31,7 @@ th, td { padding: .15rem .3rem; text-align: right; border-bottom: 1px solid #ddd
 .levels i { display: inline-block; width: 1.1em; font-style: normal; }
 .healthy i { color: #0072b2; } .dead i { color: #e69f00; } .lying i { color: #b5367f; }
 .plots { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(26rem, 100%), 1fr)); gap: .8rem; }
-.plots.shares { grid-template-columns: repeat(auto-fill, minmax(min(17rem, 100%), 1fr)); margin: 1rem 0; }
+.plots.shares { grid-template-columns: repeat(auto-fit, minmax(min(17rem, 100%), 1fr)); margin: 1rem 0; }
 .projection { display: flex; flex-wrap: wrap; gap: 1rem 2rem; align-items: flex-start; margin-bottom: 1rem; }
 .projection > div { flex: 1 1 20rem; min-width: 0; } .projection img { max-width: 20rem; }
 .projection table { width: 100%; font-size: 15px; } .projection tr > :first-child { text-align: left; }
@@ -72,6 +72,7 @@ def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[
         f"<h1>{title}</h1>",
         "<p class='small'>At level b, qunfs stays correct and available while b servers lie.</p>" * bool(tables),
         *(f"<p class='damaged'><b>Missing from this page:</b> {html.escape(why)}</p>" for why in missing),
+        *(f"<p class='damaged'>{html.escape(line)}</p>" for line in conclusions.in_memory(documents)),
         *(f"<p>{html.escape(line)}</p>" for line in conclusions.uncompiled(documents)),
         *(_heading(table, len(tables)) + _level_comparison(table) + _projection(table) for table in tables),
         *(f"<p class='small'>{html.escape(line)}</p>" for line in conclusions.skipped_levels_note(documents)),
@@ -103,8 +104,10 @@ def _heading(table: levels.FaultLevelTable, among: int) -> str:
     return f"<h2>{projection.MEASURED_TITLE}</h2>" * bool(table.projected)
 
 
-def _panels(panels: Sequence[Panel]) -> str:
-    return "" if why_no_plots() else "".join(_image(one.title, as_svg(shares_plot([one]))) for one in panels)
+def _panels(panels: Sequence[Panel], *, is_alone: bool = False) -> str:
+    if why_no_plots():
+        return ""
+    return "".join(_image(one.title, as_svg(shares_plot([one], is_wide=is_alone))) for one in panels)
 
 
 def _projection(table: levels.FaultLevelTable) -> str:
@@ -123,12 +126,12 @@ def _projection(table: levels.FaultLevelTable) -> str:
 def _level_comparison(table: levels.FaultLevelTable) -> str:
     """Render the summary sentences, table and plots that compare the fault levels."""
     items = "".join(f"<li>{html.escape(sentence)}</li>" for sentence in conclusions.sentences(table))
-    items += "".join(f"<li><b>{warning}</b></li>" for warning in conclusions.warnings(table))
+    items += "".join(f"<li><b>{html.escape(warning)}</b></li>" for warning in conclusions.warnings(table))
     about = "".join(f"<th class='text about'>{name}</th>" for name in ("level", "servers", "survives"))
     figures = "".join(f"<th>{name}</th>" for name in table.head)
     head = f"<thead><tr>{about}<th class='text'>state</th>{figures}</tr></thead>"
     body = "".join(_level(table, level) for level in table.levels)
-    drawn = _panels(level_plot.measured(table))
+    drawn = _panels(panels := level_plot.measured(table), is_alone=len(panels) == 1)
     return (
         f"<ul class='answers'>{items}</ul><div class='wide'><table class='levels'>{head}{body}</table></div>"
         f"<p class='small'>{'<br>'.join(map(html.escape, table.legend()))}</p><div class='plots shares'>{drawn}</div>"

@@ -60,7 +60,12 @@ def measured(table: FaultLevelTable) -> list[Panel]:
     first, names = table.levels[0], _names(table.levels)
     where = "Your clusters" if first.cluster else "One machine"
     return [
-        Panel(f"{where}: {_TITLES[measure]}", _lines(table, measure), names, f"where {first.name}, healthy, is 1")
+        Panel(
+            f"{where}: {_TITLES[measure]}",
+            _lines(table, measure),
+            names,
+            f"{'time' if measure.is_time else 'speed'} ({first.name} = 1)",
+        )
         for measure in plotted(table)
     ]
 
@@ -79,7 +84,7 @@ def projected(table: FaultLevelTable) -> list[Panel]:
     # The empty lines use up the colours of the healthy, dead and lying lines, so this line gets a colour of its own.
     lines = [*(Line("") for _ in SHOWN_FAULTS), line, theirs]
     title = "Projection: throughput with\na machine for each server" + " (disturbed)" * table.are_turns_disturbed
-    return [Panel(title, lines, _names(levels), f"where {projection.YARDSTICK.name} is 1")]
+    return [Panel(title, lines, _names(levels), f"speed ({projection.YARDSTICK.name} = 1)")]
 
 
 def _names(levels: Sequence[Level]) -> list[str]:

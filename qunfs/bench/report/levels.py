@@ -131,6 +131,8 @@ class FaultLevelTable:
     fault_turns: dict[tuple[Level, str, str], Sequence[float]] = field(default_factory=dict)
     """Each round's share in the time slices with faults, by level, fault and metric name.  Empty for older results."""
     disturbed_faults: set[str] = field(default_factory=set)
+    plain_seconds: float | None = None
+    """The time of a user's command in a plain directory."""
 
     @property
     def levels(self) -> list[Level]:
@@ -272,6 +274,10 @@ class FaultLevelTable:
         baseline = f"Shares are relative to {first.name}, healthy. " if HEALTHY in self.faults(first) else ""
         return [f"{baseline}{self.conditions}.", *self._meanings(), *self._reliability()]
 
+    def brief_legend(self) -> list[str] | None:
+        """Return the lines that replace the legend and the conclusions on a terminal, or None to show those."""
+        return None
+
     def _meanings(self) -> list[str]:
         lines = []
         if postmarks := self.of(POSTMARK):
@@ -295,7 +301,10 @@ class FaultLevelTable:
         return lines
 
     def _reliability(self) -> list[str]:
-        lines = self._spread()
+        return self._spread() + self._marks()
+
+    def _marks(self) -> list[str]:
+        lines = []
         if any(self._is_uncertain(share) for key in self.records if (share := self.estimate(*key))):
             lines.append(f"? Uncertain: there were too few runs, or this share varied by over {SPREAD_MAX:.0%}.")
         if any(self.is_disturbed(*key) for key in self.records):
@@ -346,7 +355,8 @@ class FaultLevelTable:
 class _CommandTable(FaultLevelTable):
     """A comparison of fault levels by the time that a user's command takes."""
 
-    measures, head = (COMMAND,), ("seconds", "spread", "share", "lies")
+    measures, head = (COMMAND,), ("seconds", "spread", "share", "lies", "round trips", "mount s", "servers s")
+    _COSTS: Final = "Mount s, servers s: processor seconds of the mount, and of all servers together."
 
     def cells(self, level: Level, fault: str) -> list[Cell]:
         one = self.records[level, fault, COMMAND]
@@ -354,13 +364,33 @@ class _CommandTable(FaultLevelTable):
         middle, low, high = (f"{its:,.{3 if its < 1 else 2}f}" for its in (one["seconds"], each[0], each[-1]))
         spread, share = f"{low}-{high}" * (len(each) > 1), self._cell(level, fault, COMMAND).share
         lies = f"{sum(run['lies'] for run in one['runs']):,}" * (fault == LYING)
-        return [Cell("", text or "-") for text in (middle + "*" * one["disturbed"], spread, share, lies)]
+        marks = "*" * one["disturbed"] + "!" * bool(one.get("left_running"))
+        trips, *times = costs_of(one).values()
+        costs = ("" if trips is None else f"{trips:,.0f}", *("" if its is None else f"{its:,.2f}" for its in times))
+        return [Cell("", text or "-") for text in (middle + marks, spread, share, lies, *costs)]
+
+    def brief_legend(self) -> list[str]:
+        return [f"{self.conditions}.", *self._plain(), "", self._COSTS, *self._marks()]
+
+    def _plain(self) -> list[str]:
+        if (seconds := self.plain_seconds) is None:
+            return []
+        return [f"In a plain directory, the command takes {seconds:,.{3 if seconds < 1 else 2}f} seconds."]
 
     def _meanings(self) -> list[str]:
         return [
             "Spread: the fastest and the slowest run. A share of 50% is half the speed, or twice the time.",
             "A fault lasts throughout a run. Lies: the replicas' false replies in all runs, and while setting them up.",
+            self._COSTS,
+            "Round trips: the requests that the replicas got in a run, divided by the size of a quorum.",
+            *self._plain(),
         ]
+
+
+def costs_of(one: Figures) -> dict[str, float | None]:
+    """Return the round trips and the processor seconds of a command's run."""
+    times = {"mount_cpu_s": one["client_cpu_us_per_op"], "servers_cpu_s": one["server_cpu_us_per_op"]}
+    return {"round_trips": one["round_trips_per_op"]} | {name: us and us / 1e6 for name, us in times.items()}
 
 
 def counted(number: int, thing: str) -> str:
@@ -400,6 +430,7 @@ def tables(documents: Sequence[Figures]) -> list[FaultLevelTable]:
         kind = _CommandTable if COMMAND.takes(group[0][1]) else FaultLevelTable
         table = kind(_conditions(*group[0], alike), group[-1][0].get("without_postmark") or "")
         table.missed = list(dict.fromkeys(turn for document, _ in group for turn in document.get("missed", ())))
+        table.plain_seconds = group[-1][0].get("plain_seconds")
         planned = {clients for document, _ in group for clients in document.get("loads", ())}
         short, names = _short_names({_level(one) for _, one in group}), {}
         for measure in table.measures:
@@ -470,6 +501,8 @@ def _level(one: Figures) -> Level:
 
 def _settings(one: Figures) -> tuple[str, str]:
     durability = {"sync": "with fsync", "async": "without fsync"}.get(one["durability"], "durability unknown")
+    if one.get("in_memory"):
+        durability = "in memory"
     return durability, f"{one.get('contents') or 'local'} contents"
 
 

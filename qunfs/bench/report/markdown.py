@@ -3,14 +3,14 @@
 import re
 from collections.abc import Sequence
 
-from qunfs.bench.report import levels, projection
+from qunfs.bench.report import conclusions, levels, projection
 
 
 def markdown(documents: Sequence[levels.Figures]) -> str:
     """Return the tables with their legends, each followed by its projection."""
     blocks = []
     for table in levels.tables(documents):
-        blocks += [_table(levels.rows(table)), _escaped("\n".join(table.legend()))]
+        blocks += [_table(levels.rows(table)), _escaped("\n".join(table.legend() + conclusions.warnings(table)))]
         if table.projected:
             notes = _escaped("\n".join((projection.sentence(table), *projection.legend(table))))
             blocks += [f"### {projection.TITLE}", _table(projection.rows(table)), notes]

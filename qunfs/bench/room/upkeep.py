@@ -14,6 +14,7 @@ import trio
 
 from qunfs.admin.compact import MaintenanceRunner
 from qunfs.admin.servers import start_upkeep, stop_upkeep
+from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.cpu_usage import children, cpu_s, foreign, moment, peak_rss_mib, wait_for
 from qunfs.bench.harness.replicas import configuration, running_pids
 from qunfs.bench.harness.result_format import FOREIGN_MAX, MEASURED, Figures, per, record
@@ -124,6 +125,10 @@ class UpkeepBenchmark:
             raise LocalError("; ".join(f"replica {server} {why}" for server, why in chores.left.items()))
 
     def _job(self, name: str, words: str, restart_every_s: float | None = None) -> Figures:
+        with checked_run(self._system.mountpoint):
+            return self._run_job(name, words, restart_every_s)
+
+    def _run_job(self, name: str, words: str, restart_every_s: float | None) -> Figures:
         self._step(f"{len(self._names):,} files: qunfs {words}")
         before, began, restarts = self._servers_cpu_s(), moment(self._system.mount_pids()), 0
         log, after, ended = self._system.scratch / f"{name}.log", dict(before), threading.Event()

@@ -7,6 +7,7 @@ import time
 from array import array
 from typing import Final
 
+from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
 from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
 from qunfs.bench.harness.replicas import configuration
@@ -56,11 +57,12 @@ class Soak:
         """
         try:
             self._step(f"making {self._files:,} files")
-            for made in range(self._files):
-                self._churn.grow()
-                self._tell(f"{made + 1:,} of {self._files:,} files made")
-            with passthrough_baseline(self._system.scratch) as baseline:
-                self._soak(seconds, rate, baseline)
+            with checked_run(self._system.mountpoint):
+                for made in range(self._files):
+                    self._churn.grow()
+                    self._tell(f"{made + 1:,} of {self._files:,} files made")
+                with passthrough_baseline(self._system.scratch) as baseline:
+                    self._soak(seconds, rate, baseline)
             self._step("reading the live files through a new mount")
             remount(self._system, self._options)
             self._churn.check()

@@ -131,7 +131,10 @@ TimeoutOption = Annotated[
     duration_option(min=0.0, max=86400.0, metavar="S", help="How long the kernel may cache attributes and names."),
 ]
 PlaceOption = Annotated[
-    Path | None, typer.Option("--in", metavar="PATH", help="Where the temporary cluster goes; /tmp by default.")
+    Path | None,
+    typer.Option(
+        "--in", metavar="PATH", help="Where the temporary cluster goes; $TMPDIR, or /tmp or /var/tmp on a disk."
+    ),
 ]
 ClusterOption = Annotated[
     Path | None,

@@ -1,5 +1,6 @@
 """``qunfs bench postmark``: run the PostMark mail server benchmark (paper, Table 4)."""
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -151,8 +152,8 @@ def postmark(
                     beside = floor and b == faults[0]
                     records += _through_fuse(b, clusters, rivals, view, given, timeout, nocto, beside, also or [])
         set_level_shares(records)
-        details = COLUMNS[4:] if plain is None else COLUMNS[4:6]  # The processes behind a directory are not measured.
-        columns = (*COLUMNS[:4], *target_options.share_columns(records), *(() if under else details))
+        details = () if under or plain else COLUMNS[4:]  # The processes behind a directory are not measured.
+        columns = (*COLUMNS[:4], *target_options.share_columns(records), *details)
         out.finish(document("postmark", records), columns, view, plot_to)
 
 
@@ -258,22 +259,16 @@ def _where(one: Figures) -> str:
     return str(one["variant"]) if one["b"] is None else f"b={one['b']}{conditions_of(one)}, {one['variant']}"
 
 
-def _phases(one: Figures) -> str:
-    return " / ".join(number(one[f"{phase}_s"], 1) for phase in ("creation", "transactions", "deletion"))
-
-
-def _counts(one: Figures) -> str:
-    return " / ".join(str(one[name]) for name in ("created", "read", "appended", "deleted"))
+def _cpu_ms(name: str) -> Callable[[Figures], str]:
+    return lambda one: number(one[name] / 1000 or None)
 
 
 COLUMNS: Final = (
-    ("where", _where),
-    ("n", field("n", digits=0)),
+    ("measured on", _where),
+    ("servers", field("n", digits=0)),
     ("durability", field("durability")),
-    ("transactions/s", throughput),
-    ("phases, s", _phases),
-    ("created / read / appended / deleted", _counts),
-    ("server us/request", field("server_cpu_us_per_request", "median")),
-    ("client us", field("client_cpu_us_per_op", digits=0)),
+    ("transactions a second", throughput),
+    ("client CPU ms each", _cpu_ms("client_cpu_us_per_op")),
+    ("servers' CPU ms each", _cpu_ms("server_cpu_us_per_op")),
     ("of passthrough", lambda one: number(one.get("share_of_passthrough"), 2)),
 )

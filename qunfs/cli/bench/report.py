@@ -1,6 +1,7 @@
 """``qunfs bench report``: combine JSON benchmark results into one HTML page."""
 
 from collections.abc import Callable, Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Annotated, Any, Final
 
@@ -113,10 +114,19 @@ def print_levels(documents: Sequence[Figures]) -> None:
             tell("", projection.TITLE)
             print_table(head, rows)
             tell("", *projection.legend(table), "", projection.sentence(table), "", projection.MEASURED_TITLE)
-        tell("", *table.legend(), "", *conclusions.sentences(table), *conclusions.warnings(table))
+        tell("", *(table.brief_legend() or [*table.legend(), "", *conclusions.sentences(table)]))
+        tell(*conclusions.warnings(table), *conclusions.in_memory([{"results": table.records.values()}]))
         keys = [(level, fault) for level in table.levels for fault in table.faults(level)]
         rows = [[key[0].name, table.state(*key), *map(str, table.cells(*key))] for key in keys]
         print_table(["level", "state", *table.head], rows)
+
+
+def print_warnings(documents: Sequence[Figures]) -> None:
+    """Print only the warnings of :func:`print_levels`, on standard error."""
+    from qunfs.bench.report import conclusions, levels
+
+    for line in (*chain(*map(conclusions.warnings, levels.tables(documents))), *conclusions.in_memory(documents)):
+        say(line)
 
 
 def write(path: Path, text: str) -> None:

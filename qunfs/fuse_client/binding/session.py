@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 HIDE_CALLERS: Final = "QUNFS_HIDE_CALLERS"
 """The environment variable that makes a mount treat all programs as if they were outside its pid namespace."""
 
-_REMEDY: Final = "install gcc, pkg-config and libfuse3-dev, then qunfs again (pip install --force-reinstall)"
+_REMEDY: Final = "install gcc, pkg-config and libfuse3-dev, then reinstall from your copy of the source"
 
 _TASKS_MAX: Final = 1 << 22
 """Linux's limit on threads, so in effect unlimited: a task must always be free to read interrupts and unlocks."""

@@ -7,7 +7,7 @@ import subprocess
 
 import pytest
 
-from qunfs.host import processes
+from qunfs.host import mounts, processes
 from tests.cli.bench.commands import bench, result
 from tests.cli.bench.commands import place as place
 from tests.support.clusters import running
@@ -67,3 +67,41 @@ def test_unlike_clusters_share_a_table_that_counts_their_dead_servers(place, tmp
     rows = rows_in(out := tmp_path / "bench-results")
     assert [(row["servers_down"], float(row["share_of_first"]) > 0) for row in rows] == [("0", True), ("1", True)]
     assert [one["struck"] for one in json.loads((out / "levels.json").read_text())["results"]] == [[], [2]]
+
+
+@pytest.mark.parametrize(
+    ("command", "is_marked"),
+    [("touch f; sleep 1000 &", True), ("touch f; setsid -f sleep 1000", True), ("touch f & wait", False)],
+    ids=["background", "detached", "awaited"],
+)
+def test_a_command_that_leaves_processes_is_marked(place, tmp_path, command, is_marked):
+    made = result("compare", "-b", 0, "--repeat", 1, "--run", command, "--in", place, cwd=tmp_path)
+    (row,) = rows_in(tmp_path / "bench-results")
+    assert (made["left_running"], row["left_running"]) == (is_marked, str(int(is_marked)))
+
+
+def test_the_table_explains_a_command_and_keeps_its_report(place, tmp_path):
+    words = ("--repeat", 1, "--durability", "async", "--run", "mkdir a b c && echo done >report")
+    made = result("compare", "-b", 0, *words, "--in", place, cwd=tmp_path)
+    (row,) = rows_in(tmp_path / "bench-results")
+    assert (made["durability"], row["durability"], made["fsyncs_per_op"]) == ("async", "async", 0)
+    assert made["plain_seconds"] > 0
+    assert float(row["share_of_first"]) == 1
+    assert float(row["round_trips"]) == made["round_trips_per_op"] >= 4
+    assert float(row["mount_cpu_s"]) == pytest.approx(made["client_cpu_us_per_op"] / 1e6)
+    assert float(row["servers_cpu_s"]) == pytest.approx(made["server_cpu_us_per_op"] / 1e6)
+    assert row["file_system"] == made["file_system"] == mounts.mount_of(place)[1]
+    assert (tmp_path / "bench-results/command-output/b0-healthy-1.files/report").read_text() == "done\n"
+
+
+@pytest.mark.parametrize("command", ["./job.sh", "cat job.sh; true"], ids=["fails", "idle"])
+def test_a_relative_path_to_the_users_directory_is_pointed_out(place, tmp_path, command):
+    (tmp_path / "job.sh").touch()
+    ended = bench("compare", "-b", 0, "--repeat", 1, "--run", command, "--in", place, cwd=tmp_path)
+    assert ended.returncode == 1
+    assert "$OLDPWD/job.sh" in ended.stderr
+
+
+@pytest.mark.parametrize("words", [("compare", "--run=a", "--run", "b"), ("postmark", "--config=a", "--config=b")])
+def test_a_second_job_is_refused(tmp_path, words):
+    assert bench(*words, cwd=tmp_path).returncode == 2

@@ -11,10 +11,11 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 
+from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.cpu_usage import cpu_s, foreign, moment
 from qunfs.bench.harness.result_format import FOREIGN_MAX, MEASURED, Figures, per, record, significant
 from qunfs.bench.harness.rounds import set_ratio
-from qunfs.bench.system import System, mount, processes_of, temporary_system, unmount
+from qunfs.bench.system import System, mount, processes_of, storage_of, temporary_system, unmount
 from qunfs.bench.workloads.contents import files
 
 
@@ -65,7 +66,9 @@ class RoundContext:
     def _system(self, contents: str) -> System:
         self.step(f"starting a cluster with {contents} contents")
         made = temporary_system(self.plan.b, self.plan.durability, self.directory, contents=contents)
-        return self.stack.enter_context(made)
+        system = self.stack.enter_context(made)
+        self.stack.enter_context(checked_run(system.mountpoint))
+        return system
 
     def large_file(self, system: System) -> Path:
         """Return the path of the large file on a system's mount, writing the file first if it does not exist."""
@@ -80,7 +83,8 @@ class RoundContext:
         other = replace(self.replicated, mountpoint=self.replicated.directory / "other")
         other.mountpoint.mkdir(exist_ok=True)
         mount(other, options, other.cluster.clients[1].name)
-        yield other.mountpoint
+        with checked_run(other.mountpoint):
+            yield other.mountpoint
         unmount(other)
 
     def timed(self, operations: int, work: Callable[[], object]) -> Figures:
@@ -128,4 +132,5 @@ class RoundContext:
         b = self.plan.b
         made = {"workload": "contents", "operation": operation, "b": b, "t": b, "n": 5 * b + 1, "q": 4 * b + 1}
         made |= {"clients": 1, "processes": 1, "durability": self.plan.durability, "unit": unit}
+        made |= storage_of(self.directory)
         return [record({**made, "variant": name}, [dict.fromkeys(MEASURED) | run]) for name, run in runs.items()]

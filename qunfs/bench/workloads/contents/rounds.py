@@ -2,7 +2,6 @@
 
 import contextlib
 import shutil
-import tempfile
 from collections.abc import Collection
 from functools import partial
 from pathlib import Path
@@ -11,7 +10,7 @@ from typing import Final
 from qunfs.bench.harness.result_format import Figures
 from qunfs.bench.harness.rounds import blamed_on, in_rounds
 from qunfs.bench.harness.runs import Tell
-from qunfs.bench.system import temporary_directory
+from qunfs.bench.system import default_place, temporary_directory
 from qunfs.bench.workloads.contents import large_file, small_files, space_usage, write_load
 from qunfs.bench.workloads.contents.files import MIB
 from qunfs.bench.workloads.contents.round_context import Plan, RoundContext
@@ -45,7 +44,7 @@ def require_room(plan: Plan, parts: Collection[str], place: Path | None) -> str:
         in_round += plan.copies * (plan.file_mib + plan.transactions // _SMALL_WRITES_PER_MIB)
     stream = plan.copies * plan.stream_mib if "memory" in parts else 0
     needed = (1.02 * max(in_round, stream) + _SPARE_MIB) * MIB  # The 2 % are for block headers.
-    place = place or Path(tempfile.gettempdir())
+    place = place or default_place()
     try:
         free = shutil.disk_usage(place).free
     except OSError as error:

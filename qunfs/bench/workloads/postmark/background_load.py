@@ -5,6 +5,7 @@ from collections.abc import Callable, Sequence
 from statistics import fmean
 from typing import Final, NamedTuple
 
+from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.system import System
 from qunfs.bench.workloads.postmark import postmark, postmark_trace
 from qunfs.bench.workloads.postmark.mounted import check
@@ -34,10 +35,11 @@ def repeated(
     size = (transactions // _TRANSACTIONS_PER_FILE, transactions)
     directory.mkdir(exist_ok=True)
     while goes_on(len(runs)):
-        began = time.monotonic()
-        result = postmark.run(directory, system.scratch, *size, lambda _: watch())
-        runs.append(Span(began, time.monotonic()))
-        check(result, postmark_trace.counts(*size))
+        with checked_run(directory):
+            began = time.monotonic()
+            result = postmark.run(directory, system.scratch, *size, lambda _: watch())
+            runs.append(Span(began, time.monotonic()))
+            check(result, postmark_trace.counts(*size))
     return runs
 
 

@@ -7,13 +7,14 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
+from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
 from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.mounting import NOT_COUNTED, NoServers, traffic
 from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import WITHOUT_SERVERS, Figures, per, record
 from qunfs.bench.harness.runs import FaultScope, MeasurementInterval, ResourceSample, Servers, Tell, look, repeated
-from qunfs.bench.system import System
+from qunfs.bench.system import System, storage_of
 from qunfs.bench.workloads.postmark import postmark, postmark_trace, transaction_latency
 from qunfs.bench.workloads.postmark.postmark import Phase, Progress, Result
 from qunfs.host.processes import arguments_of
@@ -100,9 +101,10 @@ def measure(
         os.sync()  # Flush earlier writes, so that their disk I/O does not fall into this run.
         meter = _TransactionPhaseMeter(servers or NoServers(), clients(), watch, strike)
         paced = transaction_latency.changes_of(directory) if "fault" in made else contextlib.nullcontext(list[int]())
-        with meter.transactions, paced as times:
-            result = postmark.run(directory, scratch, files, transactions, meter, settings)
-        check(result, expected or result.counts)
+        with checked_run(directory):
+            with meter.transactions, paced as times:
+                result = postmark.run(directory, scratch, files, transactions, meter, settings)
+            check(result, expected or result.counts)
         latencies_ns = transaction_latency.latencies_ns(times, files, transactions) if expected else []
         return judge({**meter.figures(result, latencies_ns), **as_fields(result)})
 
@@ -120,6 +122,7 @@ def on_mount(system: System, servers: Servers, variant: str = "fuse", **given: A
 def on_directory(directory: Path, scratch: Path, variant: str, clients: Sequence[int] = (), **given: Any) -> Figures:
     """Measure PostMark in a directory that is not backed by replicas, and return the record."""
     made = {"workload": "postmark", "operation": "transaction", "variant": variant, **WITHOUT_SERVERS}
+    made |= storage_of(directory)
     run_in = directory / "run"
     run_in.mkdir()
     try:

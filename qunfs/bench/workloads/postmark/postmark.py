@@ -6,14 +6,15 @@ of files and transactions.
 """
 
 import contextlib
+import math
 import os
 import re
 import select
 import shutil
 import subprocess
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import astuple, dataclass
 from enum import StrEnum
 from pathlib import Path
 from typing import Final
@@ -39,6 +40,8 @@ SHORTEST_S: Final = 0.001
 
 STEP_SECONDS: Final = 0.2
 TENTHS: Final = 10
+
+_UNITS: Final = {"bytes": 1, "kilobytes": 1 << 10, "megabytes": 1 << 20}
 
 
 class Phase(StrEnum):
@@ -153,6 +156,13 @@ class PostmarkOutputParser:
             raise LocalError(f"PostMark stopped during its {self.phase} phase; last output: {last_line.strip()}")
         return Counts(**numbers)
 
+    def claimed(self, verb: str) -> float:
+        """Return the least number of bytes that the final report can mean as "read" or "written"."""
+        found = re.search(rf"^\s*([\d.]+) ({'|'.join(_UNITS)}) {verb}\b", self.text, re.MULTILINE)
+        # PostMark adds up in single precision, and prints two decimals.
+        rounding = 2**-24 * sum(astuple(self.counts()))
+        return (float(found[1]) - 0.01) * _UNITS[found[2]] * (1 - rounding) if found else 0.0
+
     def seconds(self, phase: Phase, following: Phase) -> float:
         """Return the time from the start of ``phase`` to the start of ``following``."""
         return self.began[following] - self.began[phase]
@@ -197,7 +207,8 @@ def run(
         start_new_session=True,
     )
     try:
-        _follow(child, transcript, files, transactions, on_progress)
+        with _io_counters(child.pid) as counters:
+            moved = _follow(child, counters, transcript, files, transactions, on_progress)
         child.wait()
     finally:
         if child.poll() is None:
@@ -207,6 +218,12 @@ def run(
         if child.stdout is not None:
             child.stdout.close()
     counts = transcript.counts()
+    # PostMark ignores the results of its reads and writes, so only the kernel's counts show that some failed.
+    for verb, counter in (("written", "wchar"), ("read", "rchar")):
+        if (done := moved.get(counter, math.inf)) < (claimed := transcript.claimed(verb)):
+            transcript.errors.append(
+                f"only {done:,} of {claimed:,.0f} bytes were {verb} in {directory}; check its free space and quota"
+            )
     return Result(
         files,
         transactions,
@@ -232,12 +249,13 @@ def expected_counts(scratch: Path, files: int, transactions: int) -> Counts:
 
 def _follow(
     child: "subprocess.Popen[bytes]",
+    counters: Callable[[], dict[str, int]],
     transcript: PostmarkOutputParser,
     files: int,
     transactions: int,
     on_progress: Callable[[Progress], None] | None,
-) -> None:
-    """Feed PostMark's output to ``transcript`` and report progress, until the output ends."""
+) -> dict[str, int]:
+    """Feed PostMark's output to ``transcript`` and report progress until it ends.  Return its final I/O counters."""
     assert child.stdout is not None
     output = child.stdout.fileno()
     mark, moved_at_mark = (Phase.START, 0), 0
@@ -245,9 +263,9 @@ def _follow(
         if select.select([output], [], [], STEP_SECONDS)[0]:
             data = os.read(output, 65536)
             if not data:
-                return
+                return counters()
             transcript.feed(data.decode(errors="replace"), time.monotonic())
-        moved = _bytes_moved(child.pid)
+        moved = sum(count for name, count in counters().items() if name in ("rchar", "wchar"))
         if (transcript.phase, transcript.tenths) != mark:
             mark, moved_at_mark = (transcript.phase, transcript.tenths), moved
         if on_progress is not None:
@@ -270,9 +288,24 @@ def _share(transcript: PostmarkOutputParser, moved: int, files: int, transaction
     return None
 
 
-def _bytes_moved(pid: int) -> int:
-    """Return the total bytes that a process has read and written, or 0 if /proc does not provide them."""
-    with contextlib.suppress(OSError, ValueError):
-        rows = dict(row.split(": ") for row in Path(f"/proc/{pid}/io").read_text("ascii").splitlines())
-        return int(rows.get("rchar", 0)) + int(rows.get("wchar", 0))
-    return 0
+@contextlib.contextmanager
+def _io_counters(pid: int) -> Iterator[Callable[[], dict[str, int]]]:
+    """Yield a function that returns a child's I/O counters, or none if /proc does not provide them.
+
+    The file stays open, because only root can open it once the child has exited.
+    """
+
+    def counters() -> dict[str, int]:
+        with contextlib.suppress(OSError):
+            return {name: int(count) for name, count in re.findall(r"(\w+): (\d+)", os.pread(fd, 4096, 0).decode())}
+        return {}
+
+    try:
+        fd = os.open(f"/proc/{pid}/io", os.O_RDONLY)
+    except OSError:
+        yield dict
+        return
+    try:
+        yield counters
+    finally:
+        os.close(fd)

@@ -3,6 +3,7 @@
 import codecs
 import re
 import subprocess
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -12,6 +13,8 @@ from qunfs.protocol.model.errors import LocalError
 _BYTES_MAX: Final = 1 << 16
 _LEFT_OUT: Final = ("set location", "set report", "show", "help")
 """Lines that do not describe the workload.  The benchmark needs its own location, and the verbose report."""
+_MISREAD: Final = re.compile(r"(?!-?\d{1,9}$|[01]\d{9}$).*\d.*|[kmgt](i?b)?", re.IGNORECASE)
+"""Matches a unit, or a number that PostMark would silently cut off at its first other character, or overflow."""
 
 
 class UserFile(NamedTuple):
@@ -23,12 +26,10 @@ class UserFile(NamedTuple):
 
 def read(path: Path) -> UserFile:
     """Return what a file sets before its run.  Raises LocalError with the first line that PostMark rejects."""
+    require_plain_numbers(path)
     settings, has_run = dict[int, str](), False
-    for number, text in enumerate(_text_of(path).splitlines(), 1):
-        line = " ".join(text.partition("#")[0].split())
-        if (verb := line.partition(" ")[0]) == "quit":
-            break
-        if verb == "run" and has_run:
+    for number, line in _lines(path):
+        if (verb := line.partition(" ")[0]) == "run" and has_run:
             raise LocalError(f"{path}, line {number}: a second run; give each run its own file, or use --repeat")
         has_run |= verb == "run"
         if line and not has_run and not line.startswith(_LEFT_OUT):
@@ -45,6 +46,25 @@ def read(path: Path) -> UserFile:
     if shown is None or int(shown[2]) < TRANSACTIONS_MIN:
         raise LocalError(f"{path}: PostMark needs at least one file and {TRANSACTIONS_MIN} transactions")
     return UserFile([*settings.values()], (int(shown[1]), int(shown[2])))
+
+
+def require_plain_numbers(path: Path) -> None:
+    """Raise LocalError with the first line whose number PostMark would misread, such as "1k" or "1,000"."""
+    for number, line in _lines(path):
+        if line.startswith("set ") and not line.startswith(_LEFT_OUT):
+            words = line.split()[2:]
+            numbers_max = 2 if line.startswith("set size") else 1
+            if any(map(_MISREAD.fullmatch, words)) or sum(map(str.isdecimal, words)) > numbers_max:
+                remedy = "write whole numbers below two billion, without units or separators"
+                raise LocalError(f"{path}, line {number}: PostMark would misread {line[:60]!r}; {remedy}")
+
+
+def _lines(path: Path) -> Iterator[tuple[int, str]]:
+    """Yield the lines up to "quit" with their numbers, without comments."""
+    for number, text in enumerate(_text_of(path).splitlines(), 1):
+        if (line := " ".join(text.partition("#")[0].split())).partition(" ")[0] == "quit":
+            return
+        yield number, line
 
 
 def _text_of(path: Path) -> str:

@@ -12,7 +12,7 @@ import sys
 import sysconfig
 import tempfile
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -20,6 +20,7 @@ from random import Random
 from statistics import median
 from typing import Any, Final
 
+from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.replicas import observed
 from qunfs.bench.harness.result_format import Figures, record, significant
@@ -84,6 +85,7 @@ class ReadingJob(CommandWorkload):
 
     def __init__(self, source: Path, entries: int, seed: int) -> None:
         super().__init__(source, [step.name for step in self.known], entries, seed)
+        self._used: set[Path] = set()
 
     def _make_input(self) -> None:
         super()._make_input()
@@ -95,6 +97,15 @@ class ReadingJob(CommandWorkload):
     def write(self, top: Path) -> None:
         """Write all files that the reading steps need into the empty directory ``top``.  Raises LocalError."""
         self.check_output(_WRITE, self.run(_WRITE.command, top))
+
+    def renew(self, reader: "ReaderMount") -> None:
+        """Write the files anew if an earlier turn has used them, since servers cache what was read."""
+        if (root := reader.place.root) in self._used:
+            with checked_run(root):
+                self.run("rm -rf ./*", root)
+                self.write(root)
+            reader.remount_writer()
+        self._used.add(root)
 
     def turn(self, reader: "ReaderMount", others: Sequence[int], tell: Tell) -> Figures:
         """Measure one file system once.  ``others`` are the pids of the benchmark's other processes."""
@@ -113,11 +124,12 @@ class ReaderMount:
     """A shell command that mounts the parent of ``place.root`` at $MOUNTPOINT, and then returns."""
     line: int | None = None
     """Pid of the process that delays the mount's packets to and from its servers, or None for no added delay."""
+    remount_writer: Callable[[], None] = lambda: None
 
     def at(self, delay_ms: float, line: int | None) -> "ReaderMount":
         """Return a copy of this reader whose packets are delayed by the process with pid ``line``, if any."""
         configuration = self.place.configuration | {"delay_ms": delay_ms, "delay_line": line is not None}
-        return ReaderMount(replace(self.place, configuration=configuration), self.command, line)
+        return replace(self, place=replace(self.place, configuration=configuration), line=line)
 
     @contextlib.contextmanager
     def mounted(self, scratch: Path) -> Iterator[tuple[Path, list[int]]]:
@@ -150,7 +162,8 @@ class ReaderMount:
             top = mountpoint / self.place.root.name
             if mounts.filesystem_at(mountpoint) is None or not top.is_dir():
                 raise LocalError(f"the mount command must mount {self.place.root.parent} again, at $MOUNTPOINT")
-            yield top, processes_of(own)
+            with checked_run(mountpoint):
+                yield top, processes_of(own)
 
 
 @contextlib.contextmanager
@@ -163,11 +176,19 @@ def readers_of(system: System, job: ReadingJob, variants: Mapping[str, str]) -> 
         job.write(root)
     # Give each mount a new contents folder, its on-disk block cache, so that it starts with no cached blocks.
     mount = f'{shlex.join(command_line(system, "mount"))} "$MOUNTPOINT" --contents "$MOUNTPOINT.contents"'
-    with observed(system) as servers, mounted_with(system, "") as writer:
+    with observed(system) as servers, contextlib.ExitStack() as stack:
+        writer: list[int] = []
+
+        def remount_writer() -> None:
+            stack.close()
+            writer[:] = stack.enter_context(mounted_with(system, ""))
+
+        remount_writer()
         yield [
             ReaderMount(
                 replace(place, root=root, pids=writer),
                 f"{mount} {shlex.join(['--client', system.clients[1], '-o', options])}",
+                remount_writer=remount_writer,
             )
             for place, options in zip(mounts_of(system, servers, variants), variants.values(), strict=True)
         ]
@@ -184,6 +205,7 @@ def read_in_turns(
     lines = [reader.line for reader in readers if reader.line is not None]
 
     def once(reader: ReaderMount) -> Figures:
+        job.renew(reader)
         run = job.turn(reader, [*processes_behind(places), *lines], tell)
         what = {"workload": job.workload, "operation": "all steps"}
         return record(reader.place.configuration | what, [run], entries=job.entries, seed=job.seed, opens=job.opens)

@@ -15,6 +15,7 @@ from statistics import fmean, geometric_mean
 from typing import Final
 
 from qunfs.base.paths import sync_directory
+from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
 from qunfs.bench.harness.mounting import NOT_COUNTED, traffic
 from qunfs.bench.harness.result_format import (
@@ -93,7 +94,8 @@ def _all_steps(
             for step in steps:
                 tell(f"{what}: {step.name}")
                 if step.name in job.measured:
-                    parts.append(measure(job, step, top, place, serving, others, strike))
+                    with checked_run(place.root):  # Several steps write the same tree.
+                        parts.append(measure(job, step, top, place, serving, others, strike))
                 else:
                     job.run(step.before, top)
                     job.check_output(step, job.run(step.command, top))

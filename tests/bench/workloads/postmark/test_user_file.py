@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from qunfs.bench.levels.user_command import UserCommand
 from qunfs.bench.workloads.postmark.user_file import read
 from qunfs.protocol.model.errors import LocalError
 from tests.support.commands import here
@@ -27,6 +28,17 @@ def test_a_wrong_line_is_named(tmp_path, line):
     (path := tmp_path / "f").write_text(f"set seed 1\n{line}\nset read 9\n")
     with pytest.raises(LocalError, match=f"line {1 + len(line.splitlines())}:"):
         read(path)
+
+
+@pytest.mark.parametrize(
+    "setting", ["size 1k", "size 500-900", "number 1,000", "number 1 000", "read 4 KB", "transactions 1e6", "seed 1.5"]
+)
+def test_a_number_that_postmark_would_misread_is_refused(tmp_path, setting):
+    (path := tmp_path / "f").write_text(f"set location /mnt/1k\nset bias read -1\nset {setting}\n")
+    with pytest.raises(LocalError, match="line 3:"):
+        read(path)
+    with pytest.raises(LocalError, match="line 3:"):
+        UserCommand(f"cd . && postmark '{path}'>out", "", tmp_path, [])
 
 
 @pytest.mark.full

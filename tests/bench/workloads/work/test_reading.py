@@ -35,6 +35,19 @@ def test_wrong_bytes_and_missing_files_change_what_the_steps_print(tmp_path):
             job.check_output(step, job.run(step.command, top))
 
 
+@pytest.mark.full
+@pytest.mark.skipif(not shutil.which("git"), reason="needs git")
+def test_each_turn_reads_files_that_no_earlier_one_has_read(tmp_path):
+    job, top, remounts = ReadingJob(tmp_path / "source", 10, 1), tmp_path / "top", []
+    reader = ReaderMount(BenchmarkTarget({}, top, NoServers(), None), "", None, lambda: remounts.append(1)).at(1, None)
+    top.mkdir()
+    job.write(top)
+    for turn in range(3):
+        job.renew(reader)
+        assert ((top / "note").read_text(), len(remounts)) == ("\n", turn)
+        (top / "note").write_text("used")
+
+
 def test_stale_opens_are_counted(tmp_path):
     (old := tmp_path / "old").write_text("0000")
     assert stale_opens(tmp_path / "new", tmp_path / "new") == 0

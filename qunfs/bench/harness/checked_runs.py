@@ -1,0 +1,103 @@
+"""Keep a run on a mount from giving a false figure: by requests that failed, or by data that earlier runs stored."""
+
+import contextlib
+import json
+import os
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from qunfs.admin.mounts import benchmark_address, cluster_of
+from qunfs.base.formatting import plain
+from qunfs.base.paths import sync_directory
+from qunfs.host import mounts
+from qunfs.net.unix_sockets import is_trusted
+from qunfs.protocol.model.errors import LocalError
+
+_ANSWER_S: Final = 30.0
+_REMEDIES: Final = {
+    "ENOSPC": "free space on the servers' disks, give a temporary cluster a larger disk with --in, or do less",
+    "EDQUOT": "raise the quota, or do less",
+    "EIO": "check the disks, and see qunfs status",
+    mounts.REFUSED: "check the free space and the quota",
+}
+
+
+class RequestsFailed(LocalError):
+    """Raised if a mount has failed requests during a run.  ``kinds`` has errno names, or ``mounts.REFUSED``."""
+
+    def __init__(self, message: str, kinds: frozenset[str], log: Path | None) -> None:
+        super().__init__(message)
+        self.kinds, self.log = kinds, log
+
+
+@contextlib.contextmanager
+def checked_run(directory: Path) -> Iterator[None]:
+    """Treat the ``with`` block as one run in ``directory``.  Do nothing unless that is on a mount of qunfs.
+
+    The mount stores the run's data anew, even if the block servers have the same bytes.  Raises RequestsFailed if it
+    fails a request for lack of space or with EIO, which no tolerated fault explains.  Many programs ignore that.
+    """
+    mountpoint, kind = mounts.mount_of(directory.resolve())
+    mount = _connect(mountpoint) if kind in mounts.OURS else None
+    if mount is None:
+        yield
+        return
+    with mount:
+        try:
+            yield
+        except (LocalError, OSError) as error:
+            if not _is_explained(error):
+                _require_no_failures(mount, mountpoint, f". The run ended with: {error}")
+            raise
+        with contextlib.suppress(OSError):  # Send what -o writeback has queued.  The mount counts any failure.
+            sync_directory(directory, names_only=True)
+        _require_no_failures(mount, mountpoint, "")
+
+
+def _connect(mountpoint: Path) -> socket.socket | None:
+    """Begin a run.  Return None if the mount is another user's, a snapshot's, or of an earlier release."""
+    for pid in mounts.daemons_of(mountpoint):
+        mount = socket.socket(socket.AF_UNIX)
+        with contextlib.suppress(OSError):
+            mount.settimeout(_ANSWER_S)
+            mount.connect(benchmark_address(mountpoint, pid))
+            if is_trusted(mount) and mount.recv(1):
+                return mount
+        mount.close()
+    return None
+
+
+def _is_explained(error: BaseException | None) -> bool:
+    return error is not None and (isinstance(error, RequestsFailed) or _is_explained(error.__cause__))
+
+
+def _require_no_failures(mount: socket.socket, mountpoint: Path, ending: str) -> None:
+    try:
+        mount.shutdown(socket.SHUT_WR)
+        with mount.makefile() as answer:
+            failures: dict[str, str] = json.load(answer)
+    except (OSError, ValueError) as error:
+        if ending:
+            return
+        raise LocalError(f"{mountpoint}: the mount ended or hung during the run; measure again") from error
+    if first := next((kind for kind in _REMEDIES if kind in failures), None):
+        what = (
+            "dropped updates that the servers refused" if first == mounts.REFUSED else f"failed requests with {first}"
+        )
+        cause, log = f" ({plain(failures[first])})" if failures[first] else "", _kept_log(mountpoint)
+        see = f"; its log is {log}" if log else ""
+        message = f"the run is not valid, because the mount {what}{cause}; {_REMEDIES[first]}{see}{ending}"
+        raise RequestsFailed(message, frozenset(failures), log)
+
+
+def _kept_log(mountpoint: Path) -> Path | None:
+    """Return the path of a mount's log.  Move it out of a temporary cluster, which needs no free space."""
+    with contextlib.suppress(LocalError, OSError):
+        for record in mounts.records(cluster_of(mountpoint)[0]):
+            if record.mountpoint == str(mountpoint):
+                log = Path(record.log)
+                tops = [top for top in log.parents if top.name.startswith(f"qunfs-{os.getpid()}-")]
+                return log.rename(tops[-1].with_suffix(".log")) if tops else log
+    return None

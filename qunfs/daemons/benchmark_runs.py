@@ -1,0 +1,50 @@
+"""The mount's side of a benchmark run, which lasts as long as the benchmark's connection.
+
+The mount sends a newline when the run has begun.  After the benchmark has shut down its side, the mount sends a JSON
+object that maps each kind of failure during the run to its last known cause.
+"""
+
+import contextlib
+import json
+import logging
+import os
+import socket
+from collections.abc import Callable
+from pathlib import Path
+from typing import cast
+
+import trio
+
+from qunfs.admin.mounts import benchmark_address
+from qunfs.blocks.encryption import ContentsCipher
+from qunfs.fuse_client.binding.handlers import failures
+from qunfs.host.mounts import REFUSED
+from qunfs.net.unix_sockets import is_trusted
+
+log = logging.getLogger("qunfs.mount")
+
+
+async def serve_benchmarks(mountpoint: Path, seal: ContentsCipher | None, refused: Callable[[], int]) -> None:
+    """Accept connections from this user and root, until cancelled.  ``refused`` counts refused write-back updates."""
+
+    def so_far() -> dict[str, tuple[int, str]]:
+        return failures | {REFUSED: (refused(), "")}
+
+    async def serve(stream: trio.SocketStream) -> None:
+        with contextlib.suppress(trio.BrokenResourceError):
+            if is_trusted(cast(socket.socket, stream.socket)):
+                before = so_far()
+                with contextlib.nullcontext() if seal is None else seal.unlike_earlier_blocks():
+                    await stream.send_all(b"\n")
+                    await stream.receive_some(1)
+                new = {kind: cause for kind, (count, cause) in so_far().items() if count > before.get(kind, (0,))[0]}
+                await stream.send_all(json.dumps(new).encode())
+
+    with trio.socket.socket(socket.AF_UNIX) as listener:
+        try:
+            await listener.bind(benchmark_address(mountpoint, os.getpid()))
+            listener.listen()
+        except OSError as error:
+            log.warning("benchmarks cannot check this mount: %s", error.strerror)
+            return
+        await trio.serve_listeners(serve, [trio.SocketListener(listener)])

@@ -1,0 +1,79 @@
+"""Runs on real mounts, with programs that ignore their errors."""
+
+import os
+import subprocess
+
+import pytest
+
+from qunfs.bench.harness.checked_runs import RequestsFailed, checked_run
+from qunfs.bench.harness.mounting import mounted_with
+from qunfs.bench.harness.rounds import blamed_on
+from qunfs.bench.system import temporary_replicas
+from qunfs.protocol.model.errors import LocalError
+from tests.support.programs import needs_fuse
+
+
+def stored_bytes(system):
+    return sum(path.stat().st_blocks * 512 for path in system.cluster.blocks_directory(0).glob("*.log"))
+
+
+def lose_contents(system):
+    """Write a file whose reading gives EIO, and return it."""
+    with mounted_with(system, ""):
+        (path := system.mountpoint / "lost").write_bytes(b"data")
+    for stored in (system.cluster.contents_directory(system.clients[0]) / "data").glob("*/*"):
+        stored.unlink()
+    return path
+
+
+@needs_fuse
+@pytest.mark.medium
+def test_an_ignored_error_fails_the_run_and_the_log_is_kept(tmp_path):
+    with temporary_replicas(0, "async", tmp_path) as system:
+        path = lose_contents(system)
+        with pytest.raises(RequestsFailed) as caught, mounted_with(system, ""):
+            subprocess.run(["cat", path], capture_output=True, check=False)
+        with checked_run(system.mountpoint):  # Neither earlier failures nor ordinary errors count.
+            assert not (system.mountpoint / "missing").exists()
+    assert caught.value.kinds == {"EIO"}
+    assert list(tmp_path.iterdir()) == [caught.value.log]
+    assert caught.value.log.stat().st_size
+
+
+@needs_fuse
+@pytest.mark.medium
+def test_a_run_that_fails_is_explained_once(tmp_path):
+    with temporary_replicas(0, "async", tmp_path) as system:
+        path = lose_contents(system)
+        with (
+            pytest.raises(LocalError) as caught,
+            mounted_with(system, ""),
+            blamed_on("round"),
+            checked_run(path.parent),
+        ):
+            path.read_bytes()
+    assert not isinstance(caught.value, RequestsFailed)
+    assert caught.value.__cause__.kinds == {"EIO"}
+
+
+@needs_fuse
+@pytest.mark.medium
+def test_each_run_stores_its_data_and_all_of_it_stays_readable(tmp_path):
+    data, grown = os.urandom(1 << 20), []
+    with temporary_replicas(0, "sync", tmp_path, contents="replicated") as system:
+        with mounted_with(system, ""):
+            for number in range(3):
+                before = stored_bytes(system)
+                with checked_run(system.mountpoint):
+                    for copy in "ab":
+                        (system.mountpoint / f"{number}{copy}").write_bytes(data)
+                grown.append((stored_bytes(system) - before) / len(data))
+        with mounted_with(system, "cache_mb=0"):
+            assert [path.read_bytes() for path in system.mountpoint.iterdir()] == [data] * 6
+    assert grown == [pytest.approx(1, abs=0.2)] * 3
+
+
+@pytest.mark.quick
+def test_another_file_system_is_left_alone(tmp_path):
+    with pytest.raises(FileNotFoundError), checked_run(tmp_path):
+        (tmp_path / "missing").read_bytes()
