@@ -27,7 +27,7 @@ def lose_contents(system):
 
 
 @needs_fuse
-@pytest.mark.medium
+@pytest.mark.full
 def test_an_ignored_error_fails_the_run_and_the_log_is_kept(tmp_path):
     with temporary_replicas(0, "async", tmp_path) as system:
         path = lose_contents(system)
@@ -41,7 +41,7 @@ def test_an_ignored_error_fails_the_run_and_the_log_is_kept(tmp_path):
 
 
 @needs_fuse
-@pytest.mark.medium
+@pytest.mark.full
 def test_a_run_that_fails_is_explained_once(tmp_path):
     with temporary_replicas(0, "async", tmp_path) as system:
         path = lose_contents(system)
@@ -57,7 +57,7 @@ def test_a_run_that_fails_is_explained_once(tmp_path):
 
 
 @needs_fuse
-@pytest.mark.medium
+@pytest.mark.full
 def test_each_run_stores_its_data_and_all_of_it_stays_readable(tmp_path):
     data, grown = os.urandom(1 << 20), []
     with temporary_replicas(0, "sync", tmp_path, contents="replicated") as system:
