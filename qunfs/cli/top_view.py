@@ -155,7 +155,8 @@ def _frame(view: ClusterView, before: _CounterSample, now: _CounterSample) -> It
         return
     yield ""
     rows = [_mount(pid, before, now) for pid in now.records]
-    yield from columns(["mount", *_MOUNT_RATES], rows, texts=1, needed=1 + len(_MOUNT_RATES))
+    heads = ["mount", *_MOUNT_RATES, "reqs", "ms/req"]
+    yield from columns(heads, rows, texts=1, needed=len(heads))
 
 
 def _replica(server: int, before: ClusterStatus, now: ClusterStatus, seconds: float) -> list[Any]:
@@ -170,7 +171,11 @@ def _mount(pid: int, before: _CounterSample, now: _CounterSample) -> list[Any]:
     """Return a mount's table row.  Rates use the times when the mount published its counters, not the poll times."""
     old, new = before.records.get(pid), now.records[pid]
     seconds = max(RECORD_SECONDS, now.recorded_at[pid] - before.recorded_at.get(pid, 0))
-    return [new.mountpoint, *_rates(_MOUNT_RATES, old.statistics if old else None, new.statistics, seconds)]
+    rates = _rates(_MOUNT_RATES, old.statistics if old else None, new.statistics, seconds)
+    if old is None or mounts.REQUESTS not in old.statistics:  # NFS servers and snapshots do not count them.
+        return [new.mountpoint, *rates, None, None]
+    count, ns = (_sum(new.statistics, [key]) - old.statistics[key] for key in (mounts.REQUESTS, mounts.REQUEST_NS))
+    return [new.mountpoint, *rates, f"{count / seconds:,.0f}", f"{ns / count / 1e6:,.2f}" if count > 0 else None]
 
 
 def _rates(wanted: _Rates, old: Mapping[str, Any] | None, new: Mapping[str, Any], seconds: float) -> Iterator[str]:

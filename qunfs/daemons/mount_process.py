@@ -95,12 +95,14 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
     from qunfs.delegation.holder import Mode
     from qunfs.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
     from qunfs.fuse_client.binding import request_loop
+    from qunfs.fuse_client.binding.handlers import current
     from qunfs.objects import REGISTRY
 
     options = _fuse_options(request)
     mounted = False
     core = LeaseHoldingClient(request.cluster, request.client, REGISTRY, HISTORIES_KEPT)
     gauges: dict[str, Callable[[], int]] = {REFUSED: lambda: core.holder.sender.refused}
+    gauges |= {mounts.REQUESTS: lambda: current.replies, mounts.REQUEST_NS: lambda: current.request_ns}
 
     def counters() -> dict[str, int]:
         return {name: read() for name, read in gauges.items()}

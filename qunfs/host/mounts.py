@@ -28,6 +28,9 @@ MOUNT_TABLE: Final = Path("/proc/self/mounts")
 MOUNT_DEVICES: Final = Path("/proc/self/mountinfo")
 OURS: Final = ("fuse.qunfs", "fuse")
 UNMOUNT_STEP_SECONDS: Final = 1.0
+REQUESTS: Final = "kernel requests"
+REQUEST_NS: Final = "kernel request ns"
+"""The keys in a mount's statistics for the number of requests that it has answered, and their total time."""
 REFUSED: Final = "updates refused"
 """The name of a mount's counter of acknowledged updates that the replicas refused."""
 EXPIRED: Final = "snapshot expired"
