@@ -1,4 +1,4 @@
-"""Catch a mount point that was given in place of a cluster's directory."""
+"""Refuse or resolve a mount point that was given in place of a cluster's directory."""
 
 import os
 import shlex
@@ -20,19 +20,31 @@ def refuse_mount(directory: Path) -> None:
 
     The mount's cluster is not used instead: ``qunfs down m``, typed for ``qunfs umount m``, would stop the servers.
     """
+    resolved(directory, takes_mount=False)
+
+
+def resolved(directory: Path, *, takes_mount: bool) -> Path:
+    """Return a cluster's directory, which with ``takes_mount`` may be given as a path in one of its mounts."""
     note_typed(directory)  # Every command passes its cluster's directory through here.
     try:
         mountpoint, below = mount_of(directory, remedy="")
     except LocalError:
-        return
+        return directory
     if mounts.filesystem_at(mountpoint) != "fuse.qunfs":  # The plain type "fuse" could be any FUSE file system.
-        return
+        return directory
     found = _exists(directory / cluster.FILE_NAME)
     if found:  # A cluster's directory may be stored in the mount of another cluster.
-        return
+        return directory
+    if (source := _source_of(mountpoint)) is None:
+        advice = "its process is gone or another user's; give the directory that it was mounted from"
+    elif takes_mount:
+        note_typed(source)  # The commands that remedies suggest need the cluster's directory.
+        return source
+    else:
+        advice = f"give its cluster's directory instead: {shlex.quote(str(source))}"
     what = "a qunfs mount point" if below == Path("/") else f"inside the qunfs mount {mountpoint}"
     state = ", which does not answer" if found is None else ""
-    raise LocalError(f"{directory} is {what}{state}; {_advice(mountpoint)}")
+    raise LocalError(f"{directory} is {what}{state}; {advice}")
 
 
 def _exists(path: Path) -> bool | None:
@@ -44,13 +56,11 @@ def _exists(path: Path) -> bool | None:
     return answers[0] if answers else None
 
 
-def _advice(mountpoint: Path) -> str:
-    """Return advice that names the mount's cluster directory, if that can be found."""
+def _source_of(mountpoint: Path) -> Path | None:
+    """Return the mount's cluster directory, if that can be found."""
     # With -o show_source, the mount table has the directory even after the mount's process has died.
     directory = mounts.source_at(mountpoint) or ""
-    if not os.path.isabs(directory):
-        try:
-            directory = str(cluster_of(mountpoint)[0].directory)
-        except LocalError:
-            return "its process is gone or another user's; give the directory that it was mounted from"
-    return f"give its cluster's directory instead: {shlex.quote(directory)}"
+    try:
+        return Path(directory) if os.path.isabs(directory) else cluster_of(mountpoint)[0].directory
+    except LocalError:
+        return None

@@ -60,6 +60,19 @@ def cluster_directory(directory: Path | None) -> Path | None:
     return directory
 
 
+def _cluster_or_mount(path: Path) -> Path | None:
+    from qunfs.cli.cluster_directory import resolved
+
+    return cluster_directory(resolved(path, takes_mount=True))
+
+
+ClusterOrMount = Annotated[
+    Path,
+    typer.Argument(
+        parser=Path, callback=_cluster_or_mount, metavar="DIR", help="Directory of the cluster, or a mount point of it."
+    ),
+]
+
 ClusterDirectory = Annotated[
     Path,
     typer.Argument(

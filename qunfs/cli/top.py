@@ -4,11 +4,11 @@ from typing import Annotated
 
 import typer
 
-from qunfs.cli.options import ClientName, ClusterDirectory, duration_option, finite
+from qunfs.cli.options import ClientName, ClusterOrMount, duration_option, finite
 
 
 def top(
-    directory: ClusterDirectory,
+    directory: ClusterOrMount,
     client: ClientName = None,
     delay: Annotated[
         float,
@@ -20,8 +20,9 @@ def top(
 ) -> None:
     """Show the activity of replicas and mounts live.
 
-    This shows per-second rates for each replica and for each mount on this machine.  On a terminal, the tables are
-    refreshed until you press q.  With -n, or in a pipe, they are printed one after another.
+    This shows per-second rates for each replica and for each mount on this machine, and the mean time that a mount
+    takes for a request from the kernel.  On a terminal, the tables are refreshed until you press q.  With -n, or in a
+    pipe, they are printed one after another.
 
     \b
     Example:

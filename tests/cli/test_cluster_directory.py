@@ -1,6 +1,7 @@
 """Commands that are given a mount point in place of the cluster's directory."""
 
 import contextlib
+import json
 import os
 import shlex
 import signal
@@ -54,7 +55,12 @@ def error_of(*words: str) -> str:
 def test_every_command_names_the_directory(small: Cluster, mount: Path) -> None:
     for command in outline().walk():
         arguments = [str(mount) if "DIR" in each.heading else [*each.choices, "1"][0] for each in command.arguments]
-        if str(mount) in arguments and command.path not in ("qunfs init", "qunfs bench report"):
+        if str(mount) in arguments and command.path not in (
+            "qunfs init",
+            "qunfs bench report",
+            "qunfs status",
+            "qunfs top",
+        ):
             extra = ["--size", "1G"] if command.name == "quota" else []
             error = error_of(*command.path.split()[1:], *arguments, *extra)
             assert error == f"{mount} is a qunfs mount point; {advice(small)}", command.path
@@ -68,7 +74,13 @@ def test_every_command_names_the_directory(small: Cluster, mount: Path) -> None:
 @pytest.mark.parametrize("path", ["my mount/", "link", "link//sub/", "my mount/sub/..", "my mount/missing/name"])
 def test_any_path_into_the_mount_is_recognized(small: Cluster, mount: Path, path: str) -> None:
     with contextlib.chdir(mount.parent):
-        assert advice(small) in error_of("status", path)
+        assert advice(small) in error_of("client", "list", path)
+
+
+def test_status_and_top_use_the_cluster_of_a_mount(small: Cluster, mount: Path) -> None:
+    words = ["status", str(mount / "sub"), "--json"]
+    assert json.loads(CliRunner().invoke(program(words), words).stdout)["directory"] == str(small.directory)
+    done("top", mount, "-n", "1", "-d", "0.1")
 
 
 def test_the_current_directory_is_recognized(small: Cluster, mount: Path) -> None:
@@ -84,7 +96,7 @@ def test_a_cluster_stored_in_a_mount_is_usable(mount: Path) -> None:
 
 def test_a_mount_that_hangs_does_not_block_the_command(small: Cluster, mount: Path) -> None:
     with stopped(*mounts.daemons_of(mount)):
-        assert f"does not answer; {advice(small)}" in said("status", mount / "not cached", code=1)
+        assert f"does not answer; {advice(small)}" in said("client", "list", mount / "not cached", code=1)
 
 
 @pytest.mark.parametrize("option", ["show_source", "rw"])
