@@ -16,10 +16,11 @@ def trace(
         Path | None, typer.Option("-o", "--output", metavar="FILE", help="Write to FILE instead of standard error.")
     ] = None,
 ) -> None:
-    """Show the operations that a program causes.
+    """Show a program's operations, and where its time goes.
 
     This runs the command, prints each query and update that the mount makes for it and its children, and then prints
-    totals.  Requests that a cache serves cause no operation.  Run it as the user who mounted the file system.
+    totals.  Requests that a cache serves cause no operation.  The totals divide the program's time on the mount by kind
+    of request and by cause, and end with what may help.  Run it as the user who mounted the file system.
 
     \b
     Example:

@@ -10,12 +10,14 @@ import sys
 import threading
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, Final, TextIO
 
 from qunfs.admin.mounts import trace_address
 from qunfs.base.formatting import counted, plain
+from qunfs.cli._time_summary import time_summary
 from qunfs.cli.output import say
 from qunfs.cli.text_layout import columns
 from qunfs.host import mounts
@@ -38,6 +40,7 @@ def run(mountpoint: Path, command: Sequence[str], output: Path | None, *, everyo
         mount.makefile() as events,
         _opened(output) as out,
     ):
+        began, ended = time.monotonic_ns(), Future[int]()
         try:
             child = subprocess.Popen(command, close_fds=False)
         except OSError as error:
@@ -46,10 +49,10 @@ def run(mountpoint: Path, command: Sequence[str], output: Path | None, *, everyo
         # Ignore Ctrl-C while the child runs, because the child receives the signal too.
         signal.signal(signal.SIGINT, lambda *_: None if child.returncode is None else sys.exit(130))
         signal.signal(signal.SIGTERM, lambda *_: child.terminate() if child.returncode is None else sys.exit(143))
-        waiter = threading.Thread(target=_end_trace_after, args=(child, mount), daemon=True)
+        waiter = threading.Thread(target=_end_trace_after, args=(child, mount, ended), daemon=True)
         waiter.start()
         try:
-            for line in _lines(events, only_totals):
+            for line in _lines(events, only_totals, lambda: ended.result() - began):
                 print(line, file=out, flush=True)
         finally:
             waiter.join()
@@ -85,22 +88,24 @@ def _opened(output: Path | None) -> Iterator[TextIO]:
         raise LocalError(f"{output}: {error.strerror}; choose another file") from error
 
 
-def _end_trace_after(child: subprocess.Popen[bytes], mount: socket.socket) -> None:
+def _end_trace_after(child: subprocess.Popen[bytes], mount: socket.socket, ended: Future[int]) -> None:
     """Wait for the traced program to exit, then end the trace by shutting down the socket's sending side."""
     child.wait()
+    ended.set_result(time.monotonic_ns())
     time.sleep(_LINGER_S)
     with contextlib.suppress(OSError):
         mount.shutdown(socket.SHUT_WR)
 
 
-def _lines(events: Iterable[str], only_totals: bool) -> Iterator[str]:
+def _lines(events: Iterable[str], only_totals: bool, elapsed_ns: Callable[[], int]) -> Iterator[str]:
     sums: defaultdict[str, Counter[str]] = defaultdict(Counter)
     totals: Counter[str] | None = None
+    times = None
     if not only_totals:
         yield _LINE.format("program", "kind", "method", "result", "ms", "", "name or object")
     for event in (json.loads(line) for line in events if line.endswith("\n")):
         if "totals" in event:
-            totals = Counter(event["totals"])
+            totals, times = Counter(event["totals"]), event.get("times")  # An older mount sends no times.
         elif event:
             sums[event["method"]].update(calls=1, local=int(event["local"]), seconds=event["seconds"])
             if not only_totals:
@@ -109,6 +114,8 @@ def _lines(events: Iterable[str], only_totals: bool) -> Iterator[str]:
     rows = [(method, of["calls"], of["local"], f"{of['seconds'] * 1000:.2f}") for method, of in by_time]
     yield from ("", *columns(("method", "calls", "local", "ms"), rows, texts=1, needed=4))
     yield from ["the mount has ended before the command"] if totals is None else _totals(totals)
+    if times is not None:
+        yield from time_summary(times, elapsed_ns())
 
 
 def _line(event: dict[str, Any]) -> str:

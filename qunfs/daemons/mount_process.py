@@ -132,7 +132,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
             core.yield_to(_fuse_descriptor())
             if blocks is not None:
                 blocks.yield_to(_fuse_descriptor())
-            nursery.start_soon(serve_tracers, request.mountpoint, core, blocks.statistics if blocks else dict)
+            nursery.start_soon(serve_tracers, request.mountpoint, core, blocks.statistics if blocks else dict, blocks)
             nursery.start_soon(_try_mountpoint, request, core, announce)
             nursery.start_soon(keep_folder_clean, core, request.contents)
 

@@ -1,8 +1,8 @@
 """The mount's side of ``qunfs trace``.
 
 The tracer sends the pid of the process to trace with its descendants, or 0 for all processes.  The mount replies with
-JSON lines: an empty object when tracing starts, one for each operation, and the totals after the tracer has shut down
-its side of the connection.
+JSON lines: an empty object when tracing starts, one for each operation, and the totals and times after the tracer has
+shut down its side of the connection.
 
 A benchmark sends the word "failures" instead, and gets one JSON object with the counts of failed requests.
 """
@@ -14,7 +14,7 @@ import os
 import socket
 from collections import Counter
 from collections.abc import Callable, Iterator
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final, cast
 
@@ -22,6 +22,8 @@ import msgpack
 import trio
 
 from qunfs.admin.mounts import ASK_FAILURES, trace_address
+from qunfs.blocks.client import BlockClient
+from qunfs.daemons._time_account import accounting
 from qunfs.driver.client import QuClient
 from qunfs.driver.holder import LeaseHoldingClient
 from qunfs.driver.observing import CompletedOperation
@@ -47,7 +49,9 @@ _NAMES_IN: Final = {
 """Map from a directory method to the number of leading strings in its argument that are file names."""
 
 
-async def serve_tracers(mountpoint: Path, core: QuClient, of_blocks: Callable[[], dict[str, int]]) -> None:
+async def serve_tracers(
+    mountpoint: Path, core: QuClient, of_blocks: Callable[[], dict[str, int]], blocks: BlockClient | None = None
+) -> None:
     """Accept ``qunfs trace`` connections from this user and root, until cancelled."""
 
     async def serve(stream: trio.SocketStream) -> None:
@@ -57,7 +61,7 @@ async def serve_tracers(mountpoint: Path, core: QuClient, of_blocks: Callable[[]
                     await stream.send_all(json.dumps(_failures(core)).encode())
                 else:
                     await _TraceSession(int(request)).serve(
-                        stream, core, lambda: Counter(core.statistics() | of_blocks())
+                        stream, core, blocks, lambda: Counter(core.statistics() | of_blocks())
                     )
 
     with trio.socket.socket(socket.AF_UNIX) as listener:
@@ -83,17 +87,25 @@ class _TraceSession:
         self._backlog: list[dict[str, Any]] = [{}]
         self._left_out: Counter[str] = Counter()
 
-    async def serve(self, stream: trio.SocketStream, core: QuClient, counters: Callable[[], Counter[str]]) -> None:
+    async def serve(
+        self,
+        stream: trio.SocketStream,
+        core: QuClient,
+        blocks: BlockClient | None,
+        counters: Callable[[], Counter[str]],
+    ) -> None:
         before, has_ended = counters(), False
         core.observers.append(self._observe)
         try:
-            while not has_ended:
-                await self._send(stream)
-                with trio.move_on_after(0.05):
-                    has_ended = not await stream.receive_some(1)
+            with accounting(cache(lambda thread: self._look_up(thread)[1]), core, blocks) as account:
+                while not has_ended:
+                    await self._send(stream)
+                    with trio.move_on_after(0.05):
+                        has_ended = not await stream.receive_some(1)
         finally:
             core.observers.remove(self._observe)
-        self._backlog.append({"totals": counters() - before + self._left_out})
+        times = account.report() | {"writes_back": isinstance(core, LeaseHoldingClient) and core.writes_back}
+        self._backlog.append({"totals": counters() - before + self._left_out, "times": times})
         await self._send(stream)
 
     async def _send(self, stream: trio.SocketStream) -> None:
@@ -104,12 +116,15 @@ class _TraceSession:
         if len(self._backlog) >= _BACKLOG_MAX:
             self._left_out["dropped"] += 1
             return
-        finding = start_read(partial(self._program, max(requester(), 0)), _UNKNOWN, _LINEAGE_S)
-        program, is_wanted = finding.result() if finding.done() else _UNKNOWN
+        program, is_wanted = self._look_up(max(requester(), 0))
         if is_wanted:
             self._backlog.append({"program": program, **_event(operation)})
         else:
             self._left_out["of others"] += 1
+
+    def _look_up(self, thread: int) -> tuple[str, bool]:
+        finding = start_read(partial(self._program, thread), _UNKNOWN, _LINEAGE_S)
+        return finding.result() if finding.done() else _UNKNOWN
 
     def _program(self, thread: int) -> tuple[str, bool]:
         """Return the name of a thread's program, and whether it is traced.

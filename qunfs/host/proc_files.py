@@ -12,6 +12,7 @@ fs/proc/base.c, array.c and fd.c of Linux 6.1 and 6.12:
                            to wait for the write-back of its pages.  The same holds for ``stat``.
 ``fdinfo``                 none for the first argument of a call that writes: a file, pipe, socket or ring
 ``comm``, ``*id_map``      none
+``schedstat``              none, so the event loop may read that of any thread
 =========================  ========================================================================================
 
 execve holds ``exec_update_lock`` while it unmaps the old program and, before September 2026, while it closes
