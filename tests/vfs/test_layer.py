@@ -56,6 +56,18 @@ async def test_a_write_shows_here_at_once_and_elsewhere_when_it_is_reported(star
 
 
 @pytest.mark.quick
+@pytest.mark.parametrize("reopens", [False, True])
+async def test_a_late_reply_does_not_shorten_a_file_that_was_closed_meanwhile(start, reopens):
+    one = start()
+    obj, handle = await written(one)
+    late = await at_replicas(one, obj)
+    await one.io.release(handle)
+    if reopens:
+        one.files.pin(obj).learn(late)
+    assert (late.size, one.files.seen_here(late).size) == (0, 10)
+
+
+@pytest.mark.quick
 async def test_an_empty_write_changes_nothing(start):
     _, handle = await written(start(), b"")
     assert not handle.file.dirty
