@@ -20,6 +20,7 @@ from types import FrameType
 from typing import Any, Final, NoReturn
 
 from qunfs import cluster
+from qunfs.bench.clocks import REAL_TIME, Clocks
 from qunfs.cluster import Cluster
 from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.host import mounts, processes
@@ -93,6 +94,7 @@ class System:
     guest: GuestAccess | None = None
     mount_options: str = ""
     """The user's options for every mount of this cluster."""
+    clocks: Clocks = REAL_TIME
 
     @property
     def is_temporary(self) -> bool:
@@ -114,7 +116,9 @@ class System:
         return processes.start(self.cluster, server, [*self.arguments, *arguments], self.as_server(module))
 
     def as_server(self, module: str) -> str:
-        """Return the arguments to ``python -m`` that run a server module with the simulated network delay, if any."""
+        """Return the arguments to ``python -m`` that run a server module with any clocks or network delay."""
+        if self.clocks.path:
+            return self.clocks.wrapping(module)
         return f"qunfs.bench.distant {self.delay_ms} {module}" if self.delay_ms else module
 
     def mount_pids(self) -> list[int]:
@@ -180,6 +184,7 @@ def temporary_replicas(
     times: Times = DEFAULT_TIMES,
     t: int | None = None,
     delay_ms: float = 0,
+    clocks: Clocks = REAL_TIME,
 ) -> Iterator[System]:
     """Create a temporary cluster like :func:`temporary_system`, but do not mount it.
 
@@ -193,7 +198,7 @@ def temporary_replicas(
         on_step("making keys and certificates")
         made = amend(cluster.create(directory / "cluster", b=b, t=t, clients=clients, contents=contents, times=times))
         on_step(f"starting the replicas, {made.n} of them")
-        system = System(directory, made, mountpoint, scratch, durability, delay_ms)
+        system = System(directory, made, mountpoint, scratch, durability, delay_ms, clocks=clocks)
         processes.start_and_wait(made, range(made.n), [*system.arguments, *arguments], module=system.as_server(module))
         if made.replicates_contents:
             from qunfs.block_server.supervisor import require_running
@@ -257,7 +262,8 @@ def command_line(system: System, *words: str) -> list[str]:
 
 def run_command(system: System, name: str, *words: str) -> None:
     """Run the qunfs subcommand ``name`` on the cluster.  Raises LocalError with its error message if it fails."""
-    command = [*QUNFS, name, str(system.cluster.directory), *words]
+    module = system.clocks.wrapping(QUNFS[-1]) if name == "mount" else QUNFS[-1]
+    command = [*QUNFS[:-1], *module.split(), name, str(system.cluster.directory), *words]
     process = subprocess.run(
         command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, start_new_session=True, cwd="/"
     )

@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from qunfs.bench.clocks import REAL_TIME, Clocks
 from qunfs.bench.harness.cpu_usage import with_descendants
 from qunfs.bench.harness.mounting import NoServers, mounted_with, passed_through, passthrough_directories
 from qunfs.bench.harness.replicas import configuration
@@ -37,6 +38,7 @@ class BenchmarkTarget:
     """A wrapper that runs one measurement with this target's server fault, if any, and returns the result record."""
     pids: Sequence[int] = ()
     """PIDs of long-running processes that, with their descendants, serve this target in addition to ``servers``."""
+    clocks: Clocks = REAL_TIME
 
 
 def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> list[BenchmarkTarget]:
@@ -47,6 +49,7 @@ def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> 
             system.mountpoint,
             servers,
             partial(mounted_with, system, options),
+            clocks=system.clocks,
         )
         for variant, options in variants.items()
     ]

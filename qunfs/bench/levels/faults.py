@@ -7,14 +7,15 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from qunfs.base.paths import open_log
-from qunfs.bench.harness.replicas import ReplicaMonitor
+from qunfs.bench.harness.replicas import ReplicaMonitor, observed
 from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, Figures, significant
-from qunfs.bench.harness.runs import FaultScope
-from qunfs.bench.system import System
+from qunfs.bench.harness.runs import FaultScope, Tell
+from qunfs.bench.system import System, temporary_replicas
 from qunfs.block_server.supervisor import block_pid, require_running
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
@@ -214,3 +215,13 @@ class FaultInjector:
     def _counts(self, *names: str) -> list[int]:
         """Return the sum of the named counters for each server."""
         return [sum(int((status or {}).get(name, 0)) for name in names) for status in self.servers.ask()]
+
+
+@contextlib.contextmanager
+def copy_of(system: System, step: Tell) -> Iterator[FaultInjector]:
+    """Run another temporary cluster with the same settings and clocks."""
+    cluster, place = system.cluster, system.directory.parent
+    contents = "replicated" if cluster.replicates_contents else "local"
+    settings: Figures = {"contents": contents, "t": cluster.t, "delay_ms": system.delay_ms, "clocks": system.clocks}
+    with temporary_replicas(cluster.b, system.durability, place, step, **settings) as copy, observed(copy) as servers:
+        yield FaultInjector(replace(copy, mount_options=system.mount_options), servers)

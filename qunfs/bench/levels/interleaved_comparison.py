@@ -1,8 +1,6 @@
 """Compare clusters of different fault levels in alternating time slices, so that all see the same noise.
 
-Each slice (*turn*) lasts some tens of milliseconds.  The same rounds also measure one replica's time per update, from
-which the throughput with one machine per server is projected.  The replicas for that projection run in this process,
-one at a time, so they do not compete for CPUs.
+Each slice (*turn*) lasts some tens of milliseconds.
 
 A server cannot die and return within a turn.  So each fault has its own series of rounds, in which all levels have that
 fault and alternate with a healthy cluster of the lowest level.  Every share is thus a ratio between neighbouring turns.
@@ -12,36 +10,28 @@ import contextlib
 import random
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from statistics import median
 from typing import Final
 
-import trio
-
 from qunfs.bench.harness.clients import ClientProcessGroup, client_processes
 from qunfs.bench.harness.cpu_usage import children, foreign, moment
 from qunfs.bench.harness.mounting import mounted_with
-from qunfs.bench.harness.replicas import configuration, observed
+from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import FOREIGN_MAX, HEALTHY, Figures, significant
 from qunfs.bench.harness.rounds import PARTS, blamed_on, ratio_of
 from qunfs.bench.harness.runs import Tell
-from qunfs.bench.harness.servers import projected_ops_per_s
-from qunfs.bench.levels.faults import FaultInjector
-from qunfs.bench.report.published_results import COMPARED_LEVELS
-from qunfs.bench.system import processes_of, temporary_replicas
+from qunfs.bench.levels.faults import FaultInjector, copy_of
+from qunfs.bench.system import processes_of
 from qunfs.bench.workloads.counters import counter
-from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, increment_of
-from qunfs.bench.workloads.micro.in_process import InProcessClient, measure
-from qunfs.protocol.model.quorum import threshold
 
 _MODULE: Final = "qunfs.bench.levels.turn_client"
 _TRANSACTIONS: Final = 6
 """PostMark transactions in each brief measurement of a cluster.  A fixed count gives all clusters the same work."""
 _LATENCY_S: Final = 0.015
 _THROUGHPUT_S: Final = 0.05
-_INCREMENTS: Final = 8
-_PASSES: Final = {"PostMark": 1, "latency": 3, "throughput": 1, "projection": 3}
+_PASSES: Final = {"PostMark": 1, "latency": 3, "throughput": 1}
 """Brief measurements of each cluster per round, by metric.  The shortest vary most and cost least, so get more."""
 _WARM_UP_ROUNDS: Final = 2
 
@@ -73,31 +63,12 @@ def compare_under(
     with contextlib.ExitStack() as stack:
         baseline = first
         if first.among(others):  # The lowest level has faults of its own, so a second cluster must stay healthy.
-            baseline = stack.enter_context(_copy_of(first, step))
+            baseline = stack.enter_context(copy_of(first.system, step))
         for done, fault in enumerate(others):
             group = [baseline, *(one for one in levels if one.among([fault]))]
             share_s = (end - time.monotonic()) / (len(others) - done)
             turns["faults"][fault] = compare(group, loads, files, share_s, step, fault)
     return turns
-
-
-@contextlib.contextmanager
-def _copy_of(level: FaultInjector, step: Tell) -> Iterator[FaultInjector]:
-    """Run another temporary cluster with the same settings."""
-    made, place = configuration(level.system, ""), level.system.directory.parent
-    with (
-        temporary_replicas(
-            made["b"],
-            made["durability"],
-            place,
-            step,
-            contents=made["contents"],
-            t=made["t"],
-            delay_ms=made["delay_ms"],
-        ) as system,
-        observed(system) as servers,
-    ):
-        yield FaultInjector(replace(system, mount_options=level.system.mount_options), servers)
 
 
 def _rank(level: FaultInjector) -> tuple[int, int]:
@@ -114,9 +85,9 @@ def compare(
 ) -> Figures:
     """Measure clusters of several fault levels alternately for about ``seconds``, and return the samples as JSON.
 
-    The lowest level stays healthy, and all others have ``fault``.  ``loads`` lists numbers of clients.  The smallest is
-    used for latency and the largest for throughput.  ``files`` is the number of PostMark files, or None to skip
-    PostMark.  Raises LocalError.
+    The lowest level stays healthy, and all others have ``fault``.  ``loads`` lists any numbers of clients.  The
+    smallest is used for latency, and the largest for throughput.  ``files`` is the number of PostMark files, or None to
+    skip PostMark.  Raises LocalError.
     """
     end = time.monotonic() + seconds
     with contextlib.ExitStack() as stack:
@@ -127,20 +98,18 @@ def compare(
             about = stack.enter_context(level.sustained(fault if place else HEALTHY))
             if files:
                 pids += stack.enter_context(mounted_with(level.system, ""))
-            client = stack.enter_context(_client(level, max(loads), files))
+            client = stack.enter_context(_client(level, max(loads, default=1), files))
             replicas = level.servers.pids()
             pids += [*client.pids, *replicas, *(child for pid in replicas for child in children(pid))]
             pids += processes_of(level.system.directory)  # A lying block server is no child of its replica.
             made = configuration(level.system, "")
             about |= {name: made[name] for name in ("b", "t", "n", "cluster")}
             turns = {"PostMark": partial(_postmark, client)} if files else {}
-            turns["latency"] = partial(_latency_ms, client, min(loads))
-            turns["throughput"] = partial(_throughput, client, max(loads))
+            if loads:
+                turns["latency"] = partial(_latency_ms, client, min(loads))
+                turns["throughput"] = partial(_throughput, client, max(loads))
             for name, turn in turns.items():
                 measures.setdefault(name, []).append(_Series(about, turn))
-        if fault == HEALTHY and levels[0].system.is_temporary:
-            step("preparing the projection")
-            measures["projection"] = list(_projections(levels, stack))
         before = moment(set(pids))
         rounds = _take_turns(measures, end - time.monotonic(), lambda text: step(f"{fault}: {text}"))
         others = foreign(before, moment(set(pids))).share
@@ -184,6 +153,7 @@ def _client(level: FaultInjector, loops: int, files: int | None) -> Iterator[Cli
             "counters": counter.counters_of(load, system.cluster.n),
             "directory": str(system.mountpoint),
             "files": files,
+            "clocks": system.clocks.path,
         }
         with client_processes(_MODULE, [task], system.scratch) as client:
             yield client
@@ -202,25 +172,3 @@ def _latency_ms(client: ClientProcessGroup, loops: int) -> float:
 def _throughput(client: ClientProcessGroup, loops: int) -> float:
     ((latencies, seconds),) = client.ask({"loops": loops, "seconds": _THROUGHPUT_S})
     return len(latencies) / float(seconds)
-
-
-def _projections(levels: Sequence[FaultInjector], stack: contextlib.ExitStack) -> Iterator[_Series]:
-    """Yield a series that estimates throughput with one machine per server, for each fault tolerance (b, t).
-
-    Include the measured clusters' settings, and b=1 and b=5, which the Q/U paper compares.  The replicas run in this
-    process, so no cluster is needed.
-    """
-    # Skip single-server clusters.  Replicas in one process warm the caches for each other, so a lone one would seem too
-    # slow.
-    measured = [(one.system.cluster.b, one.system.cluster.quorums.t) for one in levels if one.system.cluster.n > 1]
-    for b, t in dict.fromkeys([*((b, b) for b in COMPARED_LEVELS), *measured]):
-        quorums, directory = threshold(b, t), levels[0].system.scratch / f"projection-{b}-{t}"
-        directory.mkdir()
-        turn = partial(_projected, InProcessClient(directory, b, stack, t), quorums.n, quorums.q)
-        yield _Series({"b": b, "t": t, "n": quorums.n, "cluster": None}, turn)
-
-
-def _projected(core: InProcessClient, n: int, q: int) -> float:
-    call = increment_of(FIRST_COUNTER)
-    replica_us, _ = trio.run(measure, core, lambda _: core.update(call), _INCREMENTS, len)
-    return projected_ops_per_s(n, q, replica_us, round_trips=1) or 0.0

@@ -17,6 +17,7 @@ import trio
 
 from qunfs import cluster
 from qunfs.base import garbage_collection
+from qunfs.bench.clocks import REAL_TIME, Clocks, SharedClocks
 from qunfs.bench.harness import closed_loop
 from qunfs.bench.harness.closed_loop import Operation, messages, say
 from qunfs.bench.workloads.counters.counter_client import loop_of
@@ -34,8 +35,8 @@ _BUFFER_BYTES: Final = 4096
 class PostmarkReplay:
     """A replay of PostMark's workload as system calls.  Unlike PostMark itself, it can pause between transactions."""
 
-    def __init__(self, directory: Path, files: int) -> None:
-        self._directory = directory
+    def __init__(self, directory: Path, files: int, clocks: Clocks = REAL_TIME) -> None:
+        self._directory, self._clocks = directory, clocks
         self._transactions: Iterator[list[Action]] = endless(files)
         self._sizes: dict[str, int] = {}
 
@@ -47,10 +48,11 @@ class PostmarkReplay:
         actions = [action for transaction in islice(self._transactions, count) for action in transaction]
         # Write random bytes, because block servers do not store all-zero blocks.
         contents = [os.urandom(action.size) for action in actions]
-        began = time.perf_counter()
-        for action, data in zip(actions, contents, strict=True):
-            self._perform(action, data)
-        return count / (time.perf_counter() - began)
+        with self._clocks.on_client_core():
+            began = self._clocks.now()
+            for action, data in zip(actions, contents, strict=True):
+                self._perform(action, data)
+            return count / (self._clocks.now() - began)
 
     def clear(self) -> None:
         """Remove the remaining files."""
@@ -96,7 +98,8 @@ async def run_for(seconds: float, operations: Sequence[Operation]) -> tuple[list
 
 async def run(task: dict[str, Any]) -> None:
     """Connect to the cluster, and run each measurement that the parent process requests."""
-    replay = PostmarkReplay(Path(task["directory"]), task["files"])
+    clocks = SharedClocks(path) if (path := task.get("clocks")) else REAL_TIME
+    replay = PostmarkReplay(Path(task["directory"]), task["files"], clocks)
     async with open_client(cluster.load(Path(task["cluster"])), task["client"], REGISTRY) as core:
         loops = [loop_of(core, counter, "increment") for counter in task["counters"]]
         await run_for(_WARM_UP_S, loops)

@@ -18,8 +18,9 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base.formatting import plain
-from qunfs.bench.harness.cpu_usage import with_descendants
-from qunfs.bench.harness.result_format import Figures, record, significant
+from qunfs.bench.clocks import REAL_TIME
+from qunfs.bench.harness.cpu_usage import children_cpu_s, with_descendants
+from qunfs.bench.harness.result_format import Figures, per, record, significant
 from qunfs.bench.harness.targets import mounts_of, processes_behind
 from qunfs.bench.levels.faults import FaultInjector
 from qunfs.bench.system import processes_of
@@ -47,13 +48,20 @@ class UserCommand(CommandWorkload):
     def __init__(self, command: str, prepare: str, outputs: Path, levels: Sequence[FaultInjector]) -> None:
         _check_postmark_files(command)
         self.steps, self.entries, self._prepare = [Step("command", (), command)], 1, prepare
-        self._places = {one: mounts_of(one.system, one.servers, {"fuse": ""})[0] for one in levels}
+        self.use(levels)
         self._outputs_in = self._output = outputs
         self._runs = Counter[str]()
         self._directories: list[Path] = []
         self._uses = -1
         """The inotify descriptor while the timed command runs."""
         self._mark, self._has_left = secrets.token_hex(8), False
+        self._clocks, self._paused_s = REAL_TIME, 0.0
+        self.plain_runs: list[tuple[float, float]] = []
+        """The elapsed and the processor seconds of each run in a plain directory."""
+
+    def use(self, levels: Sequence[FaultInjector]) -> None:
+        """Set the clusters on which :meth:`trial` may be called."""
+        self._places = {one: mounts_of(one.system, one.servers, {"fuse": ""})[0] for one in levels}
 
     def plain_seconds(self, scratch: Path) -> float | None:
         """Return the command's time in a new directory below ``scratch``, or None if it fails there.
@@ -63,9 +71,10 @@ class UserCommand(CommandWorkload):
         top = self._begin("plain", scratch)
         try:
             self._set_up(top)
-            began = time.monotonic()
+            began, used_s = time.monotonic(), children_cpu_s(os.getpid())
             _execute(self.steps[0].command, top, self._output, self._mark)
-            return significant(time.monotonic() - began)
+            self.plain_runs.append((time.monotonic() - began, children_cpu_s(os.getpid()) - used_s))
+            return significant(self.plain_runs[-1][0])
         except LocalError:
             return None
         finally:
@@ -88,7 +97,8 @@ class UserCommand(CommandWorkload):
         """Time the command in a new directory of a new mount, under a lasting fault.  Raises LocalError or OSError."""
         place, (step,) = self._places[level], self.steps
         name = re.sub(r"\W+", "-", f"{level.name.replace('=', '')} {fault * level.system.is_temporary}").strip("-")
-        top = self._begin(name, place.root)
+        self._clocks = level.system.clocks
+        top = self._begin(name + "-predicted" * bool(self._clocks.path), place.root)
         with level.sustained(fault) as about, place.mounted() as serving:
             self._set_up(top)
             self._directories = [Path(path) for path, _, _ in os.walk(top)]
@@ -101,6 +111,9 @@ class UserCommand(CommandWorkload):
             shell.run(_REMOVE, place.root, top)
         run = runner.whole([part], place.servers) | {"seconds": part["seconds"], "lies": about.pop("lies", 0)}
         del run["parts"]
+        if self._clocks.path:
+            seconds = run["seconds"] - self._paused_s
+            run |= {"seconds": significant(seconds), "ops_per_s": per(1, seconds), "paused_s": self._paused_s}
         what = {"workload": "command", "operation": "run", "run": step.command, "prepare": self._prepare}
         return record(
             place.configuration | about | what, [run | {"output": self._output.name, "left_running": self._has_left}]
@@ -109,8 +122,10 @@ class UserCommand(CommandWorkload):
     @contextlib.contextmanager
     def _watch(self) -> Iterator[None]:
         """Watch for any use of the files.  Counting requests would not do: even an idle PostMark looks up a name."""
-        with watching(self._directories, _FIRST_USE) as self._uses:
+        with watching(self._directories, _FIRST_USE) as self._uses, self._clocks.on_client_core():
+            behind_s = time.monotonic() - self._clocks.now()
             yield
+            self._paused_s = time.monotonic() - self._clocks.now() - behind_s
 
     def run(self, command: str, top: Path) -> list[str]:
         """Run the timed command, and check that it has used the mount.  Raises LocalError."""

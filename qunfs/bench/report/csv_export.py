@@ -59,7 +59,9 @@ def _row(table: levels.FaultLevelTable, level: levels.Level, fault: str) -> Figu
     row |= waits | {"disturbed": any(table.is_disturbed(level, fault, measure) for measure in measures)}
     if levels.COMMAND in measures:
         row |= levels.costs_of(one) | {"left_running": one.get("left_running"), "hardly_used": is_nearly_idle(one)}
-    return row | {name: one.get(name) for name in ("file_system", "in_memory")}
+    row |= {name: one.get(name) for name in ("file_system", "in_memory")}
+    row["predicted_share"], row["predicted_error"] = table.predicted(level, fault) or (None, None)
+    return row | {"not_predicted": table.records.get((level, fault, table.measures[0]), {}).get("not_predicted")}
 
 
 def _state(one: Figures) -> dict[str, Any]:

@@ -128,7 +128,7 @@ def _level_comparison(table: levels.FaultLevelTable) -> str:
     items = "".join(f"<li>{html.escape(sentence)}</li>" for sentence in conclusions.sentences(table))
     items += "".join(f"<li><b>{html.escape(warning)}</b></li>" for warning in conclusions.warnings(table))
     about = "".join(f"<th class='text about'>{name}</th>" for name in ("level", "servers", "survives"))
-    figures = "".join(f"<th>{name}</th>" for name in table.head)
+    figures = "".join(f"<th>{name}</th>" for name in table.headings())
     head = f"<thead><tr>{about}<th class='text'>state</th>{figures}</tr></thead>"
     body = "".join(_level(table, level) for level in table.levels)
     drawn = _panels(panels := level_plot.measured(table), is_alone=len(panels) == 1)
@@ -144,15 +144,14 @@ def _level(table: levels.FaultLevelTable, level: levels.Level) -> str:
     The level's description appears to the left of its results, or in a header row above them on a narrow screen.
     """
     faults, name = table.faults(level), f"<b>{html.escape(level.name)}</b>"
-    band = f"<th colspan='{1 + len(table.head)}'>{name}: {level.servers}, survives {level.survives}</th>"
+    band = f"<th colspan='{1 + len(table.headings())}'>{name}: {level.servers}, survives {level.survives}</th>"
     about = "".join(
         f"<th class='about' rowspan='{len(faults)}'>{text}</th>" for text in (name, level.n, level.survives)
     )
     lines = [f"<tr class='band'>{band}</tr>"]
     for index, fault in enumerate(faults):
         cells = [
-            f"<b>{share}</b> <small>{figure}</small>" if share else figure
-            for share, figure in table.cells(level, fault)
+            f"<b>{share}</b> <small>{figure}</small>" if share else figure for share, figure in table.row(level, fault)
         ]
         state = f"<td class='text {fault}'><i>{_MARKERS[fault]}</i>{table.state(level, fault)}</td>"
         lines.append(f"<tr>{'' if index else about}{state}{''.join(f'<td>{cell}</td>' for cell in cells)}</tr>")

@@ -80,11 +80,12 @@ def projected(table: FaultLevelTable) -> list[Panel]:
     line = Line("projected, a machine each", projected=True)
     for level, share in shares.items():
         line.add(levels.index(level), share.value, (share.low, share.high))
-    theirs = paper_line(_PAPER, {levels.index(level): share for level, share in projection.OF_THE_PAPER.items()})
+    paper = {levels.index(level): share for level, share in projection.of_the_paper(table).items() if level in levels}
+    theirs = paper_line(_PAPER, paper if len(paper) > 1 else {})
     # The empty lines use up the colours of the healthy, dead and lying lines, so this line gets a colour of its own.
     lines = [*(Line("") for _ in SHOWN_FAULTS), line, theirs]
-    title = "Projection: throughput with\na machine for each server" + " (disturbed)" * table.are_turns_disturbed
-    return [Panel(title, lines, _names(levels), f"speed ({projection.YARDSTICK.name} = 1)")]
+    title = "Projection: throughput with\na machine for each server" + " (disturbed)" * projection.is_disturbed(table)
+    return [Panel(title, lines, _names(levels), f"speed ({min(shares).name} = 1)")]
 
 
 def _names(levels: Sequence[Level]) -> list[str]:
@@ -100,9 +101,20 @@ def _lines(table: FaultLevelTable, measure: Metric) -> list[Line]:
                 # and look too precise.
                 spread = (share.low, share.high) if share.rounds > 1 else ()
                 line.add(x + offset, share.value, spread, disturbed=table.is_disturbed(level, fault, measure))
+    if measure is table.measures[0]:
+        lines += _predicted(table)
     if measure is POSTMARK:
         lines.append(_of_the_paper(table))
     return lines
+
+
+def _predicted(table: FaultLevelTable) -> list[Line]:
+    """Return the line of the healthy levels' predicted shares, if there are any."""
+    line = Line("predicted, healthy, a machine each", projected=True)
+    for x, level in enumerate(table.levels):
+        if found := table.predicted(level, HEALTHY):
+            line.add(x, found[0], (found[0] - found[1], found[0] + found[1]))
+    return [line] if line.x else []
 
 
 def _of_the_paper(table: FaultLevelTable) -> Line:

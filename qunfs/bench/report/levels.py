@@ -4,6 +4,7 @@ A *share* is a result relative to that of the first level with healthy servers. 
 alternating time slices in which the speeds are measured (:mod:`qunfs.bench.levels.interleaved_comparison`).
 """
 
+import math
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -11,13 +12,14 @@ from itertools import cycle, islice
 from operator import truediv
 from pathlib import PurePath
 from statistics import median
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 
 from qunfs.base.formatting import plain
 from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, fault_of
 from qunfs.bench.harness.rounds import ROUNDS_MIN, SPREAD_MAX, Ratio, ratio_of
 
 Figures = Mapping[str, Any]
+T = TypeVar("T")
 
 SHOWN_FAULTS: Final = (HEALTHY, DEAD, LYING)
 DISTURBED: Final = "* Disturbed: other programs or virtual machines used more than 5% of the processors."
@@ -113,6 +115,7 @@ class FaultLevelTable:
 
     measures: ClassVar[Sequence[Metric]] = MEASURES
     head: ClassVar[Sequence[str]] = HEAD
+    _predicted_at: ClassVar[int] = 1
 
     conditions: str
     without_postmark: str = ""
@@ -127,7 +130,7 @@ class FaultLevelTable:
     """
     are_turns_disturbed: bool = False
     projected: dict[Level, Sequence[float]] = field(default_factory=dict)
-    """Projected throughput with one machine per server, by level, with one value per round."""
+    """Projected throughput with one machine per server, by level, with one value per run."""
     fault_turns: dict[tuple[Level, str, str], Sequence[float]] = field(default_factory=dict)
     """Each round's share in the time slices with faults, by level, fault and metric name.  Empty for older results."""
     disturbed_faults: set[str] = field(default_factory=set)
@@ -244,6 +247,32 @@ class FaultLevelTable:
         runs = self.records.get((level, fault, self.waits), {}).get("runs", ())
         return max(filter(None, (run.get("stall_ms") or _ms(run, "max") for run in runs)), default=None)
 
+    def predicted(self, level: Level, fault: str) -> tuple[float, float] | None:
+        """Return a row's predicted share and its error, or None if there is none relative to this table's first row."""
+        one = self.records.get((level, fault, self.measures[0]), {})
+        first = self.records.get((self.levels[0], HEALTHY, self.measures[0]), {})
+        if one.get("predicted_share") is None or first.get("predicted_share") is None:
+            return None
+        is_beside = math.isclose(
+            one["predicted_ops_per_s"], one["predicted_share"] * first["predicted_ops_per_s"], rel_tol=1e-3
+        )
+        return (one["predicted_share"], one["predicted_error"]) if is_beside else None
+
+    def headings(self) -> list[str]:
+        """Return ``head``, with the prediction after the measured share if it was attempted."""
+        return self._with_prediction(list(self.head), "predicted")
+
+    def row(self, level: Level, fault: str) -> list[Cell]:
+        """Return a row's cells, one for each of the :meth:`headings`."""
+        share, error = self.predicted(level, fault) or (None, 0)
+        text = "-" if share is None else f"{share:.0%}" + f" +-{100 * error:.0f}" * bool(error)
+        return self._with_prediction(self.cells(level, fault), Cell("", text))
+
+    def _with_prediction(self, cells: list[T], cell: T) -> list[T]:
+        if any("predicted_share" in one for one in self.records.values()):
+            cells.insert(self._predicted_at, cell)
+        return cells
+
     def cells(self, level: Level, fault: str) -> list[Cell]:
         """Return a row's cells, one for each column in ``HEAD``."""
         waits = (self.p99_ms(level, fault), self.stall_ms(level, fault))
@@ -304,7 +333,7 @@ class FaultLevelTable:
         return self._spread() + self._marks()
 
     def _marks(self) -> list[str]:
-        lines = []
+        lines = prediction_legend(list(self.records.values()))
         if any(self._is_uncertain(share) for key in self.records if (share := self.estimate(*key))):
             lines.append(f"? Uncertain: there were too few runs, or this share varied by over {SPREAD_MAX:.0%}.")
         if any(self.is_disturbed(*key) for key in self.records):
@@ -356,6 +385,7 @@ class _CommandTable(FaultLevelTable):
     """A comparison of fault levels by the time that a user's command takes."""
 
     measures, head = (COMMAND,), ("seconds", "spread", "share", "lies", "round trips", "mount s", "servers s")
+    _predicted_at = 3
     _COSTS: Final = "Mount s, servers s: processor seconds of the mount, and of all servers together."
 
     def cells(self, level: Level, fault: str) -> list[Cell]:
@@ -385,6 +415,14 @@ class _CommandTable(FaultLevelTable):
             "Round trips: the requests that the replicas got in a run, divided by the size of a quorum.",
             *self._plain(),
         ]
+
+
+def prediction_legend(records: Sequence[Figures]) -> list[str]:
+    """Return the lines that explain the predicted shares, and why any are missing."""
+    lines = ["Predicted: not measured. The share with a machine for each server, +- its error."]
+    reasons = dict.fromkeys(filter(None, (one.get("not_predicted") for one in records)))
+    lines += [f"A prediction is missing because {plain(reason)}." for reason in reasons]
+    return lines if any("predicted_share" in one for one in records) else []
 
 
 def costs_of(one: Figures) -> dict[str, float | None]:
@@ -442,8 +480,26 @@ def tables(documents: Sequence[Figures]) -> list[FaultLevelTable]:
                 table.records[names[_level(one)], fault_of(one), measure] = one
         shown = {id(one) for one in table.records.values()}
         _add_turns(table, [document.get("turns") for document, one in group if id(one) in shown], names)
+        table.projected = projections(table.of(THROUGHPUT))
         found.append(table)
     return sorted((table for table in found if table.records), key=lambda table: -len(table.records))
+
+
+def projections(records: Sequence[Figures]) -> dict[Level, Sequence[float]]:
+    """Return each run's projected throughput by level, for the healthy temporary clusters with the most clients.
+
+    Single servers are left out, since the clients limit them.  Return nothing unless there are levels to compare.
+    """
+    ours = [one for one in records if _is_increment(one) and fault_of(one) == HEALTHY and not one.get("cluster")]
+    most = max([2, *(one["clients"] for one in ours)])
+    found = {
+        _level(one): rates
+        for one in ours
+        if one["clients"] == most and _level(one).n > 1
+        if all(rates := [run.get("projected_ops_per_s") for run in one["runs"]])
+    }
+    rounds = min(map(len, found.values()), default=0)
+    return {level: rates[:rounds] for level, rates in found.items()} if len(found) > 1 else {}
 
 
 def _short_names(levels: set[Level]) -> dict[Level, Level]:
@@ -454,21 +510,16 @@ def _short_names(levels: set[Level]) -> dict[Level, Level]:
 
 
 def _add_turns(table: FaultLevelTable, of_records: Sequence[Figures | None], names: Mapping[Level, Level]) -> None:
-    """Add the latest throughput projection to a table, and the samples from brief alternating measurements.
-
-    The samples are added only if all of the table's results come from the same comparison.
-    """
+    """Add the samples from time slices to a table, if all its results come from the same comparison."""
     turns = next(filter(None, reversed(of_records)), None)
     if turns is None:
         return
     is_one_comparison = all(other == turns for other in of_records)
     table.are_turns_disturbed = turns["disturbed"]
     for series in turns["series"]:
-        if series["measure"] == "projection":
-            table.projected[_level(series)] = series["values"]
-        elif _level(series) not in names:
+        if _level(series) not in names:
             continue
-        elif is_one_comparison and any(one.name == series["measure"] and table.of(one) for one in MEASURES):
+        if is_one_comparison and any(one.name == series["measure"] and table.of(one) for one in MEASURES):
             table.turns[names[_level(series)], series["measure"]] = series["values"]
     for fault, its in turns.get("faults", {}).items():
         healthy = {one["measure"]: one["values"] for one in its["series"] if one["fault"] == HEALTHY}
@@ -542,9 +593,9 @@ def _comparable(records: Sequence[Figures], measure: Metric, planned: set[int]) 
 
 def rows(table: FaultLevelTable) -> list[list[str]]:
     """Return the table as rows of plain-text cells, starting with the header row."""
-    found = [["level", "servers", "survives", "state", *table.head]]
+    found = [["level", "servers", "survives", "state", *table.headings()]]
     for level in table.levels:
         for place, fault in enumerate(table.faults(level)):
             about = ["", "", ""] if place else [level.name, str(level.n), level.survives]
-            found.append([*about, table.state(level, fault), *map(str, table.cells(level, fault))])
+            found.append([*about, table.state(level, fault), *map(str, table.row(level, fault))])
     return found

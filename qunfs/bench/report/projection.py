@@ -1,53 +1,83 @@
 """Format the estimated throughput of each fault level if every server had its own machine."""
 
+from collections.abc import Sequence
 from statistics import median
 from typing import Final
 
+from qunfs.bench.harness.result_format import HEALTHY
 from qunfs.bench.harness.rounds import Ratio, ratio_of
 from qunfs.bench.report import published_results
-from qunfs.bench.report.levels import DISTURBED, FaultLevelTable, Level, percent_range, rounded
+from qunfs.bench.report.levels import (
+    DISTURBED,
+    THROUGHPUT,
+    FaultLevelTable,
+    Figures,
+    Level,
+    percent_range,
+    projections,
+    rounded,
+)
 
 MEASURED_TITLE: Final = "With all servers on one machine (measured)"
-TITLE: Final = "With a machine for each server (a projection)"
+TITLE: Final = "Throughput with a machine for each server (a projection)"
 YARDSTICK, _HIGHEST = (Level(b, b, 5 * b + 1, "") for b in published_results.COMPARED_LEVELS)
 OF_THE_PAPER: Final = {YARDSTICK: 1.0, _HIGHEST: 1 - published_results.LOST["Q/U"]}
 """Throughput at b=1 and b=5 relative to b=1, as measured in the Q/U paper."""
 LEGEND: Final = (
-    "It is calculated as n/q divided by one replica's time for an update, because each update needs q of n servers.",
+    "It is n/q divided by the busiest server's processor time for an update, because each update needs q of n servers.",
     "It leaves out the network and fsync, and assumes healthy servers and enough clients.",
-    "The timed replicas share caches of parsed messages, which makes the rates too high and may shift the shares.",
 )
 
 
+def series_of(records: Sequence[Figures]) -> list[Figures]:
+    """Return the projections as series of the ``turns`` object in levels.json."""
+    found, series = projections(records), list[Figures]()
+    for level, rates in found.items():
+        share = ratio_of(rates, found[min(found)])
+        about = {"measure": "projection", "b": level.b, "t": level.t, "n": level.n, "cluster": None}
+        series.append(about | {"share": share.value, "spread": [share.low, share.high], "values": rates})
+    return series
+
+
 def shares(table: FaultLevelTable) -> dict[Level, Ratio]:
-    """Return each fault level's estimated throughput with one machine per server, relative to that of b=1."""
-    return {level: ratio_of(rates, table.projected[YARDSTICK]) for level, rates in sorted(table.projected.items())}
+    """Return each fault level's estimated throughput with one machine per server, relative to the lowest."""
+    first = table.projected[min(table.projected)]
+    return {level: ratio_of(rates, first) for level, rates in sorted(table.projected.items())}
+
+
+def of_the_paper(table: FaultLevelTable) -> dict[Level, float]:
+    """Return the Q/U paper's shares, if they are relative to the same level."""
+    return OF_THE_PAPER if min(table.projected) == YARDSTICK else {}
+
+
+def is_disturbed(table: FaultLevelTable) -> bool:
+    """Return whether other programs disturbed the runs behind the projection."""
+    return any(table.records.get((level, HEALTHY, THROUGHPUT), {}).get("disturbed") for level in table.projected)
 
 
 def rows(table: FaultLevelTable) -> list[list[str]]:
     """Return the estimated throughputs as rows of plain-text cells, starting with the header row."""
-    found = [["level", "servers", "projected throughput", "spread", "the paper"]]
+    found, paper = [["level", "servers", "projected throughput", "spread", "the paper"]], of_the_paper(table)
     for level, share in shares(table).items():
-        rate = f"{rounded(median(table.projected[level]))}/s{'*' * table.are_turns_disturbed}"
-        figure = f"{share.value:.0%}{'?' * (not share.is_steady)} ({rate})"
-        theirs = f"{OF_THE_PAPER[level]:.0%}" if level in OF_THE_PAPER else "-"
-        spread = "-" if level == YARDSTICK else percent_range(share.low, share.high)
-        found.append([level.name, str(level.n), figure, spread, theirs])
+        rate = f"{rounded(median(table.projected[level]))}/s{'*' * is_disturbed(table)}"
+        figure = f"{share.value:.0%}{'?' * (not share.is_conclusive and len(found) > 1)} ({rate})"
+        spread = "-" if share.low == share.high else percent_range(share.low, share.high)
+        found.append([level.name, str(level.n), figure, spread, f"{paper[level]:.0%}" if level in paper else "-"])
     return found
 
 
 def legend(table: FaultLevelTable) -> list[str]:
     """Return the lines that explain how the throughput is estimated, and what the estimate leaves out."""
-    return [*LEGEND, DISTURBED] if table.are_turns_disturbed else [*LEGEND]
+    return [*LEGEND, DISTURBED] if is_disturbed(table) else [*LEGEND]
 
 
 def sentence(table: FaultLevelTable) -> str:
-    """Return a summary that compares the projected throughput at b=5, relative to b=1, with the Q/U paper's result."""
-    share = shares(table)[_HIGHEST]
+    """Return a summary of the projected throughput at the highest level, with the Q/U paper's result."""
+    (first, _), *_, (last, share) = shares(table).items()
     if not share.is_steady:
-        return f"The runs differ too much for a projection ({percent_range(share.low, share.high)} at {_HIGHEST.name})."
-    source = "this projection" + ", from a disturbed run" * table.are_turns_disturbed
+        return f"The runs differ too much for a projection ({percent_range(share.low, share.high)} at {last.name})."
+    source = "this projection" + ", from a disturbed run" * is_disturbed(table)
     return (
-        f"By {source}, {_HIGHEST.name} has {share.value:.0%} of the throughput of {YARDSTICK.name}. "
-        f"The Q/U paper measured {OF_THE_PAPER[_HIGHEST]:.0%}, on separate machines."
+        f"By {source}, {last.name} has {share.value:.0%} of the throughput of {first.name}. "
+        f"On separate machines, the Q/U paper's {_HIGHEST.name} had {OF_THE_PAPER[_HIGHEST]:.0%} of {YARDSTICK.name}."
     )

@@ -1,6 +1,8 @@
 """``qunfs bench postmark``: run the PostMark mail server benchmark (paper, Table 4)."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -20,6 +22,7 @@ from qunfs.cli.bench.options import (
     MountOption,
     PlaceOption,
     PlotOption,
+    PredictOption,
     RepeatOption,
     TimeoutOption,
     given_of,
@@ -96,13 +99,15 @@ def postmark(
         Path | None, typer.Option(metavar="FILE", help="Use the settings of this PostMark file, except its location.")
     ] = None,
     mount_options: MountOption = None,
+    predict: PredictOption = True,
 ) -> None:
     """Run PostMark.
 
     PostMark runs on a mount of a temporary cluster.  qunfs times its phases and checks its operation counts.
     "transactions per second" covers only the transaction phase.  With --direct, PostMark's operations are replayed
     without a mount.  With --directory, PostMark runs in any directory.  With --config, the counts are not checked,
-    but each complaint of PostMark is an error.
+    but each complaint of PostMark is an error.  With several fault levels, it then runs again to predict each level's
+    share of the speed if each server had its own machine.
 
     \b
     Example:
@@ -152,8 +157,14 @@ def postmark(
                     beside = floor and b == faults[0]
                     records += _through_fuse(b, clusters, rivals, view, given, timeout, nocto, beside, also or [])
         set_level_shares(records)
+        if predict and not direct and any("share_of_first_level" in one for one in records):
+            _predict(records, faults, clusters, view, given, timeout, nocto)
+        shares = target_options.share_columns(records)
+        if any("predicted_share" in one for one in records):
+            at = [name for name, _ in shares].index("of first level") + 1
+            shares.insert(at, ("predicted", _predicted))
         details = () if under or plain else COLUMNS[4:]  # The processes behind a directory are not measured.
-        columns = (*COLUMNS[:4], *target_options.share_columns(records), *details)
+        columns = (*COLUMNS[:4], *shares, *details)
         out.finish(document("postmark", records), columns, view, plot_to)
 
 
@@ -209,7 +220,7 @@ def _through_fuse(
 
     require_fuse()
     given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
-    options = f"attr_timeout={timeout},entry_timeout={timeout},{clusters.mount_options}".strip(",")
+    options = _options(clusters, timeout)
     if nocto:
         variants = variants_of(also if floor else (), f"{options},nocto", NOCTO)
     else:
@@ -224,6 +235,41 @@ def _through_fuse(
             timeout if one["b"] is None else typed_options(parse_options([options]))["attr_timeout"]
         )
     return records
+
+
+def _options(clusters: target_options.Clusters, timeout: float) -> str:
+    return f"attr_timeout={timeout},entry_timeout={timeout},{clusters.mount_options}".strip(",")
+
+
+def _predict(
+    records: list[dict[str, Any]],
+    faults: Sequence[int],
+    clusters: target_options.Clusters,
+    view: BenchmarkProgress,
+    given: dict[str, Any],
+    timeout: float,
+    nocto: bool,
+) -> None:
+    """Run PostMark alternately on clusters with clocks, and add the predicted shares to the main mount's records."""
+    from qunfs.bench.levels import prediction
+    from qunfs.bench.system import temporary_directory
+    from qunfs.bench.workloads.postmark.comparison import NOCTO, in_turns
+
+    variants = {NOCTO: f"{_options(clusters, timeout)},nocto"} if nocto else {"fuse": _options(clusters, timeout)}
+    given = {**given, "attempts": 1, "watch": lambda progress: show(view, progress), "tell": view.progress}
+    ours = [one for one in records if one["variant"] in variants]
+    with prediction.predicting(ours) as begin, temporary_directory(clusters.place) as scratch, ExitStack() as stack:
+        clusters = replace(clusters, machines=begin())
+        places = [
+            one for b in faults for one in stack.enter_context(target_options.mounts(clusters, b, variants, view))
+        ]
+        clocked = in_turns(places, scratch, step=lambda what: view.step(f"predicting: {what}"), **given)
+        prediction.add_from_runs(ours, clocked)
+
+
+def _predicted(one: Figures) -> str:
+    share = one.get("predicted_share")
+    return "-" if share is None else f"{share:.2f}" + f" +-{one['predicted_error']:.2f}" * bool(one["predicted_error"])
 
 
 def _in_directory(directory: Path, view: BenchmarkProgress, given: dict[str, Any]) -> dict[str, Any]:

@@ -117,8 +117,8 @@ def print_levels(documents: Sequence[Figures]) -> None:
         tell("", *(table.brief_legend() or [*table.legend(), "", *conclusions.sentences(table)]))
         tell(*conclusions.warnings(table), *conclusions.in_memory([{"results": table.records.values()}]))
         keys = [(level, fault) for level in table.levels for fault in table.faults(level)]
-        rows = [[key[0].name, table.state(*key), *map(str, table.cells(*key))] for key in keys]
-        print_table(["level", "state", *table.head], rows)
+        rows = [[key[0].name, table.state(*key), *map(str, table.row(*key))] for key in keys]
+        print_table(["level", "state", *table.headings()], rows)
 
 
 def print_warnings(documents: Sequence[Figures]) -> None:

@@ -20,6 +20,7 @@ from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability, duration_option
 
 if TYPE_CHECKING:
+    from qunfs.bench.clocks import Machines
     from qunfs.bench.harness.targets import BenchmarkTarget
     from qunfs.bench.system import System
 
@@ -78,12 +79,15 @@ class Clusters:
     faults: Sequence[str] = ()
     """Names of the faults, such as "dead", under which each mount is measured."""
     mount_options: str = ""
+    machines: "Machines | None" = None
+    """The source of the clusters' clocks, for a prediction."""
 
     def __post_init__(self) -> None:
         check_delays(self.delays_ms or ())
 
     def systems(self, b: int, view: BenchmarkProgress) -> "list[contextlib.AbstractContextManager[System]]":
         """Return the clusters for fault level ``b``, as context managers that have not been entered yet."""
+        from qunfs.bench.clocks import REAL_TIME
         from qunfs.bench.harness.existing_cluster import existing_system
         from qunfs.bench.system import temporary_replicas
 
@@ -97,7 +101,14 @@ class Clusters:
         )
         return [
             temporary_replicas(
-                b, durability.value, self.place, view.of(b), contents=contents.value, t=t, delay_ms=delay
+                b,
+                durability.value,
+                self.place,
+                view.of(b),
+                contents=contents.value,
+                t=t,
+                delay_ms=delay,
+                clocks=self.machines.clocks(delay) if self.machines else REAL_TIME,
             )
             for durability, contents, delay, t in dict.fromkeys(each)
         ]

@@ -30,6 +30,7 @@ def in_turns(places: Sequence[BenchmarkTarget], scratch: Path, repeat: int, step
         with place.mounted() as serving:
             if made["b"] is None:
                 return {**made, **mounted.on_directory(place.root, scratch, made["variant"], serving, **each)}
+            each["clocks"] = place.clocks
             return mounted.measure(made, place.root, scratch, servers=place.servers, clients=lambda: serving, **each)
 
     def turn(place: BenchmarkTarget, _round: int) -> list[Figures]:

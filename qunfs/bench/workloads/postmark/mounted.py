@@ -7,6 +7,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
+from qunfs.bench.clocks import REAL_TIME, Clocks
 from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
 from qunfs.bench.harness.latencies import summary
@@ -87,6 +88,7 @@ def measure(
     judge: Callable[[Figures], Figures] = dict,
     strike: FaultScope = contextlib.nullcontext,
     settings: Sequence[str] = (),
+    clocks: Clocks = REAL_TIME,
 ) -> Figures:
     """Run PostMark in a directory, and return the record.
 
@@ -103,7 +105,7 @@ def measure(
         paced = transaction_latency.changes_of(directory) if "fault" in made else contextlib.nullcontext(list[int]())
         with checked_run(directory):
             with meter.transactions, paced as times:
-                result = postmark.run(directory, scratch, files, transactions, meter, settings)
+                result = postmark.run(directory, scratch, files, transactions, meter, settings, clocks)
             check(result, expected or result.counts)
         latencies_ns = transaction_latency.latencies_ns(times, files, transactions) if expected else []
         return judge({**meter.figures(result, latencies_ns), **as_fields(result)})

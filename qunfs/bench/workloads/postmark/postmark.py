@@ -12,13 +12,13 @@ import re
 import select
 import shutil
 import subprocess
-import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import astuple, dataclass
 from enum import StrEnum
 from pathlib import Path
 from typing import Final
 
+from qunfs.bench.clocks import REAL_TIME, Clocks
 from qunfs.protocol.model.errors import LocalError
 
 FILES: Final = 5000
@@ -183,6 +183,7 @@ def run(
     transactions: int = TRANSACTIONS,
     on_progress: Callable[[Progress], None] | None = None,
     settings: Sequence[str] = (),
+    clocks: Clocks = REAL_TIME,
 ) -> Result:
     """Run PostMark once in ``directory``, with its configuration file in ``scratch`` and any further ``settings``.
 
@@ -197,18 +198,19 @@ def run(
     configuration = scratch.absolute() / "postmark.conf"
     lines = (f"set number {files}", f"set transactions {transactions}", *settings, "run", "quit")
     configuration.write_text("".join(f"{line}\n" for line in lines), "utf-8")
-    transcript = PostmarkOutputParser(time.monotonic())
-    child = subprocess.Popen(
-        [program, str(configuration)],
-        cwd=directory,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        start_new_session=True,
-    )
+    transcript = PostmarkOutputParser(clocks.now())
+    with clocks.on_client_core():
+        child = subprocess.Popen(
+            [program, str(configuration)],
+            cwd=directory,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            start_new_session=True,
+        )
     try:
         with _io_counters(child.pid) as counters:
-            moved = _follow(child, counters, transcript, files, transactions, on_progress)
+            moved = _follow(child, counters, transcript, files, transactions, on_progress, clocks)
         child.wait()
     finally:
         if child.poll() is None:
@@ -254,6 +256,7 @@ def _follow(
     files: int,
     transactions: int,
     on_progress: Callable[[Progress], None] | None,
+    clocks: Clocks,
 ) -> dict[str, int]:
     """Feed PostMark's output to ``transcript`` and report progress until it ends.  Return its final I/O counters."""
     assert child.stdout is not None
@@ -264,13 +267,13 @@ def _follow(
             data = os.read(output, 65536)
             if not data:
                 return counters()
-            transcript.feed(data.decode(errors="replace"), time.monotonic())
+            transcript.feed(data.decode(errors="replace"), clocks.now())
         moved = sum(count for name, count in counters().items() if name in ("rchar", "wchar"))
         if (transcript.phase, transcript.tenths) != mark:
             mark, moved_at_mark = (transcript.phase, transcript.tenths), moved
         if on_progress is not None:
             share = _share(transcript, moved - moved_at_mark, files, transactions)
-            seconds = time.monotonic() - transcript.began[transcript.phase]
+            seconds = clocks.now() - transcript.began[transcript.phase]
             on_progress(Progress(transcript.phase, transcript.tenths, share, seconds))
 
 

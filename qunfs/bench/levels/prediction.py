@@ -1,0 +1,123 @@
+"""Predict what share of its speed a job keeps with a machine for each server, and add that to the measured records.
+
+The job runs again, on new clusters with :mod:`qunfs.bench.clocks`.
+"""
+
+import contextlib
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from statistics import median
+from typing import Final
+
+from qunfs.bench.clocks import Machines, on_cores
+from qunfs.bench.harness.result_format import HEALTHY, Figures, fault_of, significant
+from qunfs.bench.harness.rounds import Ratio, ratio_of
+from qunfs.bench.harness.runs import Tell
+from qunfs.bench.levels import interleaved_comparison
+from qunfs.bench.levels.faults import FaultInjector, copy_of
+from qunfs.bench.levels.user_command import UserCommand
+from qunfs.bench.system import System
+from qunfs.protocol.model.errors import LocalError
+
+METHOD_ERROR: Final = 0.15
+"""The relative error that :mod:`prediction_check` allows."""
+_STRAYS_MAX: Final = 0.3
+_FOREIGN_MAX: Final = 0.2
+_CORES_MAX: Final = 1.3
+_SETTINGS: Final = ("variant", "durability", "contents", "delay_ms")
+
+
+@contextlib.contextmanager
+def predicting(records: Sequence[Figures]) -> Iterator[Callable[[], Machines]]:
+    """Yield a function that begins a prediction by moving this process to the servers' cores.
+
+    A failure does not spoil the measured ``records``.  They get it as the reason for their missing prediction.
+    """
+    with contextlib.ExitStack() as stack:
+
+        def begin() -> Machines:
+            try:
+                machines = Machines()
+            except ValueError:
+                raise LocalError("it needs two cores") from None
+            stack.enter_context(on_cores(machines.servers))
+            return machines
+
+        try:
+            yield begin
+        except LocalError as error:
+            for one in records:
+                one |= {"predicted_share": None, "not_predicted": f"its run failed: {error}"}
+
+
+@contextlib.contextmanager
+def clocked_copies(machines: Machines, systems: Sequence[System], step: Tell) -> Iterator[list[FaultInjector]]:
+    """Run a cluster with clocks for each of these temporary clusters, which may have been removed."""
+    with contextlib.ExitStack() as stack:
+        yield [
+            stack.enter_context(copy_of(replace(one, clocks=machines.clocks(one.delay_ms)), step)) for one in systems
+        ]
+
+
+def add_from_runs(
+    records: Sequence[Figures], clocked: Sequence[Figures], doubt: Callable[[Figures], str] = lambda _: ""
+) -> None:
+    """Give each record the prediction of the clocked record of the same configuration.  The lowest level is first.
+
+    ``doubt`` returns the reason why a clocked record cannot be trusted, if any.
+    """
+    firsts: dict[object, Figures] = {}
+    for one in clocked:
+        first = firsts.setdefault(tuple(map(one.get, _SETTINGS)), one)
+        speeds = [[run["ops_per_s"] for run in its["runs"]] for its in (one, first)]
+        foreign = max(one["foreign_cpu"], first["foreign_cpu"])
+        for measured in records:
+            if all(measured.get(name) == one.get(name) for name in ("b", "t", "fault", *_SETTINGS)):
+                measured |= _fields(ratio_of(*speeds), first["ops_per_s"], foreign, doubt(first) or doubt(one))
+
+
+def add_from_turns(
+    records: Sequence[Figures],
+    levels: Sequence[FaultInjector],
+    faults: Sequence[str],
+    files: int,
+    seconds: float,
+    step: Tell,
+) -> None:
+    """Replay PostMark on clocked clusters in time slices for about ``seconds``, and give its records the result."""
+    turns = interleaved_comparison.compare_under(faults, levels, (), files, seconds, step)
+    for fault, part in {HEALTHY: turns, **turns["faults"]}.items():
+        for series in (one for one in part["series"] if one["fault"] == fault):
+            low, high = series["spread"]
+            share = Ratio(series["share"], low, high, part["rounds"])
+            for one in records:
+                if (one["b"], one["t"], fault_of(one)) == (series["b"], series["t"], fault):
+                    one |= _fields(share, median(turns["series"][0]["values"]), part["foreign_cpu"], "")
+
+
+def _fields(share: Ratio, first_per_s: float, foreign: float, doubt: str) -> Figures:
+    if foreign > _FOREIGN_MAX:
+        doubt = "other programs disturbed its runs"
+    elif share.strays > _STRAYS_MAX:
+        doubt = doubt or "its runs differ too much; make the job longer"
+    is_first = share.low == share.high == 1
+    error = 0 if is_first else share.value * max(METHOD_ERROR, share.strays)
+    return {
+        "predicted_ops_per_s": significant(share.value * first_per_s),
+        "predicted_share": None if doubt else significant(share.value),
+        "predicted_error": None if doubt else significant(error),
+        "not_predicted": doubt or None,
+    }
+
+
+def doubt_about(job: UserCommand, clocked: Figures) -> str:
+    """Return why the clocks do not fit a command, judging by its runs in a plain directory, or else ""."""
+    if not job.plain_runs:
+        return "the command fails in a plain directory"
+    (plain_s, cpu_s), seconds = map(median, zip(*job.plain_runs, strict=True)), clocked["seconds"]
+    if cpu_s > max(_CORES_MAX * plain_s, seconds / 2):
+        return "the command keeps several cores busy, and the predicted client has one"
+    # Real time passes while the client's clock stands, which shortens any wait that is not for the mount.
+    if min(plain_s - cpu_s, clocked["paused_s"]) > METHOD_ERROR * seconds or seconds < (1 - METHOD_ERROR) * plain_s:
+        return "the command sleeps, waits for something else, or runs for a fixed time"
+    return ""
