@@ -31,7 +31,10 @@ class Plan:
     timing: Timing
     contention: Timing
     clients: Sequence[int]
-    """Numbers of concurrent clients to measure.  The first is used for response times."""
+    """Numbers of concurrent clients to measure.  The first is used for response times.
+
+    Each has its own connections, as in the paper.  PBFT would merge those on one connection into a single request.
+    """
     calls: int
     """Number of calls to each NFS procedure."""
     direct: tuple[int, int]
@@ -90,7 +93,7 @@ class PaperBenchmarkSuite:
             require_fuse()
         on_step = self._stepper(b)
         with (
-            temporary_replicas(b, self.durability, self.place, on_step, clients=16) as system,
+            temporary_replicas(b, self.durability, self.place, on_step, clients=self._names) as system,
             observed(system) as servers,
         ):
             self._counter(system, servers, "increment", self.plan.clients)
@@ -106,9 +109,13 @@ class PaperBenchmarkSuite:
                 on_step("out of time: skipping queries, NFS procedures and direct calls")
         self._baseline(b)
 
+    @property
+    def _names(self) -> int:
+        return max(16, 1 + max(self.plan.clients))
+
     def _counter(self, system: System, servers: Servers, operation: str, clients: Sequence[int]) -> None:
         for count in clients:
-            load = Load(count, operation=operation)
+            load = Load(count, operation=operation, separate=True)
             self._add(counter.measure(system, servers, load, self.plan.timing, self.tell.progress))
 
     def _stepper(self, b: int) -> Tell:
@@ -160,9 +167,9 @@ class PaperBenchmarkSuite:
         if f == 0:
             return
         on_step: Tell = lambda text: self.tell.step(f"PBFT, f={f}: {text}")  # noqa: E731 - same form as _stepper
-        with pbft.temporary_group(f, self.durability, self.place, on_step) as group:
+        with pbft.temporary_group(f, self.durability, self.place, on_step, clients=self._names) as group:
             for clients in self.plan.clients:
-                self._add(pbft.measure(group, Load(clients), self.plan.timing, self.tell.progress))
+                self._add(pbft.measure(group, Load(clients, separate=True), self.plan.timing, self.tell.progress))
 
 
 def rows(records: dict[str, list[Figures]], faults: Sequence[int]) -> list[Figures]:

@@ -9,25 +9,31 @@ Every client process calls :func:`main` with a ``run(task)`` function.  That fun
 measurements, it sends a "result" message.
 """
 
+import contextlib
 import json
 import resource
 import sys
 import time
 from array import array
+from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypeVar
 
 import trio
 
 from qunfs.base import garbage_collection
 from qunfs.base.exception_groups import main_error
 from qunfs.bench.harness.latencies import packed
+from qunfs.host.processes import raise_descriptor_limit
 from qunfs.protocol.model.errors import LocalError, QunfsError
 
 REPORT_NS: Final = 250_000_000
 STUCK_S: Final = 30.0
 """Seconds after the end of a run at which an unfinished operation counts as stuck."""
+_SPARE_DESCRIPTORS: Final = 32
+_CLIENT_DESCRIPTORS: Final = 4
+"""Number of descriptors that a protocol client needs besides one for each server."""
 
 Operation = Callable[[], Awaitable[object]]
 Counters = Callable[[], Mapping[str, float]]
@@ -41,6 +47,9 @@ class ClientUnderTest(Protocol):
 
     def waiting(self, seconds: float, /) -> str | None:
         """Describe what operations older than ``seconds`` are blocked on, or return None."""
+
+
+_Client = TypeVar("_Client")
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,8 +204,36 @@ async def serve(operations: Sequence[Operation], counters: Counters, waits_for: 
 
 async def serve_through(driver: ClientUnderTest, operations: Sequence[Operation]) -> None:
     """Call :func:`serve` with a protocol client's counters, and run Python's GC as rarely as a mount does."""
+    await serve_through_all([driver], operations)
+
+
+async def serve_through_all(drivers: Sequence[ClientUnderTest], operations: Sequence[Operation]) -> None:
+    """Do as :func:`serve_through`, with the sums of several protocol clients' counters."""
+
+    def sums() -> Mapping[str, float]:
+        found = Counter[str]()
+        for driver in drivers:
+            found.update(driver.statistics())
+        return found
+
     garbage_collection.collect_rarely()
-    await serve(operations, driver.statistics, lambda: driver.waiting(0.0))
+    await serve(operations, sums, lambda: next(filter(None, (driver.waiting(0.0) for driver in drivers)), None))
+
+
+@contextlib.asynccontextmanager
+async def connected(
+    connect: Callable[[str], contextlib.AbstractAsyncContextManager[_Client]], names: Sequence[str], servers: int
+) -> AsyncIterator[list[_Client]]:
+    """Yield a protocol client for each name.  Raises LocalError if this process cannot have that many connections."""
+    raise_descriptor_limit()
+    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    # A client takes a lack of descriptors for unreachable servers, and would measure the others.
+    if (needed := len(names) * (servers + _CLIENT_DESCRIPTORS) + _SPARE_DESCRIPTORS) > limit:
+        raise LocalError(
+            f"it needs {needed} open files, but may have {limit}; give more --processes, or raise ulimit -Hn"
+        )
+    async with contextlib.AsyncExitStack() as stack:
+        yield [await stack.enter_async_context(connect(name)) for name in names]
 
 
 def say(message: Mapping[str, Any]) -> None:

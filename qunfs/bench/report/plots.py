@@ -14,6 +14,7 @@ from qunfs.bench.harness.targets import name_of
 from qunfs.bench.report import published_results
 from qunfs.bench.soak.plot import soak
 from qunfs.bench.workloads.contents.plot import contents
+from qunfs.bench.workloads.counters.counter import has_separate_clients, is_bundled
 from qunfs.bench.workloads.nfs_server.plot import nfs_server
 
 if TYPE_CHECKING:
@@ -103,16 +104,22 @@ def _variant(one: Figures) -> str:
     return str(one["variant"])
 
 
-def _loops(records: Sequence[Figures], operation: str) -> list[tuple[str, list[Figures]]]:
+def _loops(records: Sequence[Figures], operation: str, *, fewest: bool = False) -> list[tuple[str, list[Figures]]]:
     """Return (label, records) pairs for one counter operation under Q/U and PBFT.
 
-    Runs in which clients share counters get separate lines.
+    Runs in which clients share counters get separate lines.  So do those in which they share connections, if others
+    have separate clients.  With ``fewest``, such runs are left out if there are runs with fewer clients.
     """
+    loops = [one for workload in PROTOCOLS for one in _of(records, workload)]
+    is_mixed = has_separate_clients(loops)
+    if is_mixed and fewest:
+        least = min(one["clients"] for one in loops)
+        loops = [one for one in loops if one["clients"] == least or not is_bundled(one)]
 
     def name(one: Figures) -> str:
-        return PROTOCOLS[one["workload"]] + (f", {one['variant']}" if "counters" in one else "")
+        label = PROTOCOLS[one["workload"]] + (f", {one['variant']}" if "counters" in one else "")
+        return label + ", shared connections" * (is_mixed and is_bundled(one))
 
-    loops = [one for workload in PROTOCOLS for one in _of(records, workload)]
     series = _series([one for one in loops if one["variant"] == "normal" or "counters" in one], name)
     return [(label, [one for one in same if one["operation"] == operation]) for label, same in series.items()]
 
@@ -147,7 +154,7 @@ def latency(records: Sequence[Figures]) -> "Figure | None":
     lines = [
         by_faults(f"{label}, {operation}", ours, p50_us)
         for operation in ("increment", "fetch")
-        for label, ours in _loops(records, operation)
+        for label, ours in _loops(records, operation, fewest=True)
     ]
     lines.append(paper_line("Q/U, increment, paper (mean)", {1: published_results.RESPONSE_US["preferred"]}))
     return lines_plot(lines, "Median response time, fewest clients", FAULTS, "microseconds")
@@ -155,10 +162,10 @@ def latency(records: Sequence[Figures]) -> "Figure | None":
 
 def server_cpu(records: Sequence[Figures]) -> "Figure | None":
     """Plot the busiest server's CPU time per request against b."""
-    lines = []
+    lines, few = [], dict(_loops(records, "increment", fewest=True))
     for label, ours in _loops(records, "increment"):
-        lines.append(by_faults(f"{label}, fewest clients", ours, server_us))
-        if len({one["clients"] for one in ours}) > 1:
+        lines.append(by_faults(f"{label}, fewest clients", few.get(label, ()), server_us))
+        if len({one["clients"] for one in ours}) > 1 or label not in few:
             lines.append(by_faults(f"{label}, peak", ours, server_us, best=True))
     return lines_plot(lines, "Processor time per increment request, busiest server", FAULTS, "microseconds")
 
@@ -168,7 +175,7 @@ def wire(records: Sequence[Figures]) -> "Figure | None":
     lines = [
         by_faults(f"{label}, {operation}", ours, kilobytes)
         for operation in ("increment", "fetch")
-        for label, ours in _loops(records, operation)
+        for label, ours in _loops(records, operation, fewest=True)
     ]
     return lines_plot(lines, "Bytes of a client per operation, sent and received", FAULTS, "kilobytes")
 

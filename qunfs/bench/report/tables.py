@@ -12,7 +12,7 @@ from pathlib import Path
 
 from qunfs.bench.harness.result_format import HEALTHY, Figures, fault_of, read
 from qunfs.bench.report import attack_table
-from qunfs.bench.workloads.counters.counter import peak
+from qunfs.bench.workloads.counters.counter import has_separate_clients, is_bundled, peak
 
 Row = Sequence[str]
 
@@ -22,7 +22,7 @@ _WORKLOADS = ("counter", "pbft", "nfs", "postmark", "attack")
 
 def markdown(documents: Iterable[Figures]) -> str:
     """Return Markdown tables of the counter, PBFT and file system results, with one row per fault level."""
-    records = [one for document in documents for one in document["results"] if _is_plain(one)]
+    records = _plain_records(documents)
     counters = [one for one in records if one["workload"] == "counter" and one["operation"] == "increment"]
     baseline = [one for one in records if one["workload"] == "pbft"]
     tables = [
@@ -58,8 +58,7 @@ _FILES = (
 
 def beside_the_baseline(documents: Iterable[Figures], faults: Sequence[int], clients: Sequence[int]) -> str:
     """Return a Markdown table of increment results, with Q/U and PBFT columns per fault level and a row per metric."""
-    records = [one for document in documents for one in document["results"] if one["operation"] == "increment"]
-    records = [one for one in records if _is_plain(one)]
+    records = [one for one in _plain_records(documents) if one["operation"] == "increment"]
     columns = [
         (label, b, same)
         for b in faults
@@ -71,6 +70,13 @@ def beside_the_baseline(documents: Iterable[Figures], faults: Sequence[int], cli
         for what, cell in (("p50, us", _latency), *_COSTS) if count == 1 else (("operations/s", _rate), *_COSTS):
             rows.append((f"{count} loop{'s' * (count > 1)}: {what}", *(_at(same, count, cell) for *_, same in columns)))
     return _table(("", *(f"{label} f={b}" for label, b, _ in columns)), rows if columns else ())
+
+
+def _plain_records(documents: Iterable[Figures]) -> list[Figures]:
+    """Return the plain records.  If some have separate clients, leave out the counter loads that share connections."""
+    records = [one for document in documents for one in document["results"] if _is_plain(one)]
+    mixed = ("counter", "pbft") if has_separate_clients(records) else ()
+    return [one for one in records if not (one["workload"] in mixed and is_bundled(one))]
 
 
 def _is_plain(one: Figures) -> bool:

@@ -1,6 +1,7 @@
 """``qunfs bench counter``: throughput and latency of closed-loop clients on counters (paper, Figures 4 and 5)."""
 
 from contextlib import nullcontext
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -71,6 +72,10 @@ def counter(
     machine's CPUs, so the table also projects the throughput if each server had its own machine.  With --counters the
     clients are divided evenly among that many counters, whose values are checked after each run.  With --cluster the
     benchmark uses counters that are zero, and resets them afterwards.
+
+    The clients of a process share one connection to each server, on which PBFT merges their operations into one
+    request.  So --pbft first gives every client its own name and connections, as in the paper, and then measures the
+    shared connections too.  "batch" is the number of operations that PBFT agrees on at once.
 
     \b
     Example:
@@ -153,22 +158,25 @@ def _level(
     from qunfs.bench.system import temporary_replicas
     from qunfs.bench.workloads.counters.counter import measure, peak, tell_of
 
-    turns = []
+    turns, names = [], max(16, pbft * (1 + max(load.clients for load in loads)))
     with (
-        temporary_replicas(b, durability.value, place, view.of(b), clients=16)
+        temporary_replicas(b, durability.value, place, view.of(b), clients=names)
         if cluster is None
         else existing_system(cluster, client, place, view.step, to_mount=False) as system,
         observed(system) as servers,
-        temporary_group(b, durability.value, place, view.of(b)) if pbft else nullcontext() as group,
+        temporary_group(b, durability.value, place, view.of(b), clients=names) if pbft else nullcontext() as group,
     ):
         for load in loads:
             if group is None:
                 turns.append([measure(system, servers, load, timing, view.progress)])
             else:
-                turns.append(in_turns(system, servers, group, load, timing, view.progress))
+                turns.append(in_turns(system, servers, group, replace(load, separate=True), timing, view.progress))
+                if load.process_count < load.clients:
+                    turns[-1] += in_turns(system, servers, group, load, timing, view.progress)
             view.done(tell_of(turns[-1][0]))
     if len(loads) > 1:
-        for of_a_protocol in zip(*turns, strict=True):
+        # Beside PBFT, the first two records of a load are those with separate clients.
+        for of_a_protocol in zip(*(records[:2] for records in turns), strict=True):
             peak(of_a_protocol)["peak"] = True
     return [one for records in turns for one in records]
 
@@ -220,6 +228,8 @@ _UNDER_FAULTS: Final = (
 )
 BESIDE_PBFT: Final = (
     ("", _protocol),
-    *(column for column in COLUMNS if column[0] not in ("p90", "p99", "server us/request", "projected ops/s")),
+    *((name, field(name, digits=0)) for name in ("b", "clients", "connections")),
+    *(column for column in COLUMNS if column[0] in ("ops/s", "p50 us", "range")),
+    ("batch", field("requests_per_batch", digits=1)),
     ("of PBFT", field("share_of_pbft", digits=2)),
 )

@@ -60,3 +60,11 @@ def test_attacks_have_a_row_each() -> None:
 def test_a_run_without_a_projection_has_a_dash() -> None:
     lines = tables.markdown([document("counter", [record("counter", projected_ops_per_s=None)])]).splitlines()
     assert lines[2].endswith("| - | - |")
+
+
+def test_shared_connections_are_left_out_beside_separate_clients() -> None:
+    shared = record("pbft", 1, 9_000, n=4, clients=32, processes=1)
+    separate = record("pbft", 1, 3_000, n=4, clients=32, processes=1, connections=32)
+    for table in (tables.markdown, lambda documents: tables.beside_the_baseline(documents, (1,), (32,))):
+        assert table([document("pbft", [shared, separate])]) == table([document("pbft", [separate])])
+        assert "9,000" in table([document("pbft", [shared])])

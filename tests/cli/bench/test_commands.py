@@ -261,6 +261,11 @@ def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, mo
     assert "(a projection)" in text.partition("<details")[0]
     assert 'src="http' not in text
     assert [one["b"] for one in json.loads((out / "pbft.json").read_text())["results"]] == [1, 1]
+    for name in ("counter", "pbft"):
+        loads = {
+            (one["clients"], one["connections"]) for one in json.loads((out / f"{name}.json").read_text())["results"]
+        }
+        assert loads == {(1, 1), (2, 2)}
     (out / "report.html").unlink()
     assert bench("report", out).returncode == 0
     assert (out / "report.html").read_text().partition("<details")[0] == text.partition("<details")[0]
@@ -353,9 +358,19 @@ def test_creates_by_many_are_compared_with_those_by_one(place: Path) -> None:
 
 
 def test_shared_counters_are_compared_with_the_baseline(place: Path) -> None:
-    ours, theirs = result("counter", "--clients", "4", "--counters", "2", "--pbft", *QUICK, "--in", place)["results"]
-    assert (ours["workload"], theirs["workload"], ours["counters"], theirs["counters"]) == ("counter", "pbft", 2, 2)
-    assert ours["share_of_pbft"] == _ratio(ours, theirs)
+    records = result("counter", "--clients", "4", "--counters", "2", "--pbft", *QUICK, "--in", place)["results"]
+    for ours, theirs in (records[:2], records[2:]):
+        assert (ours["workload"], theirs["workload"], ours["counters"], theirs["counters"]) == ("counter", "pbft", 2, 2)
+        assert ours["share_of_pbft"] == _ratio(ours, theirs)
+
+
+def test_the_baseline_meets_separate_clients_and_then_shared_connections(place: Path) -> None:
+    records = result("counter", "--clients", "1,17", "--pbft", *QUICK, "--in", place)["results"]
+    assert [(one["workload"], one["clients"], one["connections"]) for one in records] == [
+        (workload, *load) for load in ((1, 1), (17, 17), (17, 1)) for workload in ("counter", "pbft")
+    ]
+    assert sorted(one["workload"] for one in records if one.get("peak")) == ["counter", "pbft"]
+    assert not any(one.get("peak") for one in records[4:])
 
 
 def _ratio(one: dict[str, Any], other: dict[str, Any]) -> object:

@@ -21,6 +21,7 @@ def main() -> int:
     add_tuning(parser)
     options = parser.parse_args()
     logging.basicConfig(level=logging.INFO, format="%(message)s")
+    processes.raise_descriptor_limit()
     try:
         cluster = load(options.directory)
         cluster.data_directory(options.server)  # This raises an error if the cluster has no such server.

@@ -1,7 +1,7 @@
 """The counter benchmark: closed-loop clients on private or shared counters (paper section 4.2, Figure 4)."""
 
 import contextlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass, replace
 from itertools import chain
 from typing import Final
@@ -41,6 +41,8 @@ class Load:
     """Number of counters that the simulated clients share, or 0 to give each a private counter."""
     first: int = FIRST_COUNTER
     """Lower bound for counter ids: the load uses only ids above this one."""
+    separate: bool = False
+    """Whether each simulated client has its own name and connections.  Otherwise those of a process share them."""
 
     def deal(self, counters: Sequence[int]) -> list[int]:
         """Assign a counter to each simulated client, and return the counters in client order.
@@ -58,6 +60,17 @@ class Load:
     def process_count(self) -> int:
         """Number of client processes that are actually started."""
         return min(self.clients, self.processes or -(-self.clients // LOOPS_PER_PROCESS))
+
+    @property
+    def connection_count(self) -> int:
+        """Number of connections that the load opens to each server."""
+        return self.clients if self.separate else self.process_count
+
+    def own_names(self, names: Sequence[str], process: int) -> tuple[str, ...]:
+        """Return the names of a process's simulated clients, or none if they share one.  Raises LocalError."""
+        if self.separate and len(names) < self.clients:
+            raise LocalError(f"{self.clients} separate clients need as many names, but {len(names)} are free")
+        return tuple(names[process : self.clients : self.process_count]) if self.separate else ()
 
 
 def counters_of(load: Load, n: int) -> list[int]:
@@ -99,7 +112,7 @@ def tasks_of(system: System, load: Load) -> list[CounterClientParameters]:
     return [
         CounterClientParameters(
             str(system.cluster.directory), names[i % len(names)], share, load.operation,
-            load.spread, load.lead, load.uncached,
+            load.spread, load.lead, load.uncached, load.own_names(names, i),
         )
         for i, share in enumerate(shares)
     ]  # fmt: skip
@@ -149,7 +162,7 @@ def measure(
         runs = repeated(once, timing.repeat, timing.attempts, tell)
     made = configuration(
         system, load.workload, operation=load.operation, variant=load.variant,
-        clients=load.clients, processes=load.process_count,
+        clients=load.clients, processes=load.process_count, connections=load.connection_count,
     )  # fmt: skip
     return record(made, runs)
 
@@ -163,6 +176,16 @@ def _with_stall(figures: Figures, ended: MergedReports) -> tuple[Figures, Merged
 def peak(records: Sequence[Figures]) -> Figures:
     """Return the record with the highest throughput."""
     return max(records, key=lambda one: float(one["ops_per_s"]))
+
+
+def is_bundled(one: Figures) -> bool:
+    """Return whether several clients of a record shared a connection.  In older records, those of a process did."""
+    return bool((one.get("connections") or one.get("processes") or one["clients"]) < one["clients"])
+
+
+def has_separate_clients(records: Iterable[Figures]) -> bool:
+    """Return whether any record is of a load whose clients had their own connections within a process."""
+    return any(one.get("connections", 0) > (one.get("processes") or 0) for one in records)
 
 
 def tell_of(one: Figures) -> str:

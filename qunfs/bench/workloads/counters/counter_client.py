@@ -41,24 +41,28 @@ class CounterClientParameters:
     """Number of extra increments of each counter before the measurement."""
     uncached: bool = False
     """Whether the client discards the replicas' cached version histories of a counter before each increment."""
+    names: tuple[str, ...] = ()
+    """A client name for each simulated client, which then has its own connections.  If empty, all use ``client``."""
 
 
 async def run(fields: dict[str, Any]) -> None:
     """Initialize the counters, report readiness, and then perform the runs that the parent process schedules."""
     task = CounterClientParameters(**fields)
     cluster = load_cluster(Path(task.cluster))
-    async with open_client(cluster, task.client, REGISTRY) as core:
-        loops = [loop_of(core, counter, task.operation, task.spread, task.uncached) for counter in task.counters]
-        await _prepare(core, task)  # This also reveals setup errors before the measurement starts.
-        await closed_loop.serve_through(core, loops)
+    connect = partial(open_client, cluster, registry=REGISTRY)
+    async with closed_loop.connected(connect, task.names or [task.client], cluster.n) as cores:
+        pairs = list(zip(cycle(cores), task.counters))
+        loops = [loop_of(core, counter, task.operation, task.spread, task.uncached) for core, counter in pairs]
+        await _prepare(pairs, task)  # This also reveals setup errors before the measurement starts.
+        await closed_loop.serve_through_all(cores, loops)
 
 
-async def _prepare(core: QuClient, task: CounterClientParameters) -> None:
+async def _prepare(pairs: list[tuple[QuClient, int]], task: CounterClientParameters) -> None:
     """Increment every counter ``1 + task.lead`` times, working on several counters concurrently."""
-    remaining = iter([counter + i for counter in task.counters for i in range(task.spread)])
+    remaining = iter([(core, counter + i) for core, counter in pairs for i in range(task.spread)])
 
     async def work() -> None:
-        for counter in remaining:
+        for core, counter in remaining:
             for _ in range(1 + task.lead):
                 await core.update(_call("increment", counter))
 

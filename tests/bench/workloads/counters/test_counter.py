@@ -46,3 +46,11 @@ def test_a_lost_increment_is_noticed() -> None:
     replicas = Mock(ReplicaMonitor, query=Mock(side_effect=[Answer(pack(5)), Answer(pack(7))]))
     with pytest.raises(LocalError, match="grew by 2 after 3 increments"):
         checked(replicas, Load(2, shared=1), [9, 9], lambda: ({}, Mock(done=3)))
+
+
+def test_separate_clients_have_a_name_each() -> None:
+    load, names = Load(5, processes=2, separate=True), "abcdefg"
+    assert [load.own_names(names, process) for process in range(2)] == [("a", "c", "e"), ("b", "d")]
+    assert Load(5).own_names("a", 0) == ()
+    with pytest.raises(LocalError):
+        load.own_names(names[:4], 0)
