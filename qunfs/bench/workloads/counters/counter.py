@@ -1,10 +1,10 @@
 """The counter benchmark: closed-loop clients on private or shared counters (paper section 4.2, Figure 4)."""
 
 import contextlib
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from itertools import chain
-from typing import Final
+from typing import Any, Final
 
 import msgpack
 
@@ -178,12 +178,12 @@ def peak(records: Sequence[Figures]) -> Figures:
     return max(records, key=lambda one: float(one["ops_per_s"]))
 
 
-def is_bundled(one: Figures) -> bool:
+def is_bundled(one: Mapping[str, Any]) -> bool:
     """Return whether several clients of a record shared a connection.  In older records, those of a process did."""
     return bool((one.get("connections") or one.get("processes") or one["clients"]) < one["clients"])
 
 
-def has_separate_clients(records: Iterable[Figures]) -> bool:
+def has_separate_clients(records: Iterable[Mapping[str, Any]]) -> bool:
     """Return whether any record is of a load whose clients had their own connections within a process."""
     return any(one.get("connections", 0) > (one.get("processes") or 0) for one in records)
 
