@@ -40,11 +40,12 @@ async def serve_benchmarks(mountpoint: Path, seal: ContentsCipher | None, refuse
                 new = {kind: cause for kind, (count, cause) in so_far().items() if count > before.get(kind, (0,))[0]}
                 await stream.send_all(json.dumps(new).encode())
 
-    with trio.socket.socket(socket.AF_UNIX) as listener:
+    # trio would bind in a thread, so the mount could announce itself before it listens, and a run would go unchecked.
+    with socket.socket(socket.AF_UNIX) as listener:
         try:
-            await listener.bind(benchmark_address(mountpoint, os.getpid()))
+            listener.bind(benchmark_address(mountpoint, os.getpid()))
             listener.listen()
         except OSError as error:
             log.warning("benchmarks cannot check this mount: %s", error.strerror)
             return
-        await trio.serve_listeners(serve, [trio.SocketListener(listener)])
+        await trio.serve_listeners(serve, [trio.SocketListener(trio.socket.from_stdlib_socket(listener))])

@@ -4,7 +4,9 @@ import contextlib
 import json
 import os
 import socket
+import sys
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -42,6 +44,8 @@ def checked_run(directory: Path) -> Iterator[None]:
     mountpoint, kind = mounts.mount_of(directory.resolve())
     mount = _connect(mountpoint) if kind in mounts.OURS else None
     if mount is None:
+        if kind == "fuse.qunfs":
+            _warn_unchecked(mountpoint)
         yield
         return
     with mount:
@@ -67,6 +71,15 @@ def _connect(mountpoint: Path) -> socket.socket | None:
                 return mount
         mount.close()
     return None
+
+
+@cache
+def _warn_unchecked(mountpoint: Path) -> None:
+    print(
+        f"note: cannot ask the mount at {plain(str(mountpoint))} about failed requests, and block servers may skip "
+        "data that an earlier run stored; measure a mount of your own user and of this release",
+        file=sys.stderr,
+    )
 
 
 def _is_explained(error: BaseException | None) -> bool:

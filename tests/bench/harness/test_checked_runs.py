@@ -4,17 +4,24 @@ import os
 import subprocess
 
 import pytest
+import trio
 
+from qunfs.bench.harness import checked_runs
 from qunfs.bench.harness.checked_runs import RequestsFailed, checked_run
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.rounds import blamed_on
 from qunfs.bench.system import temporary_replicas
+from qunfs.blocks.client import BlockClient
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import needs_fuse
 
 
 def stored_bytes(system):
-    return sum(path.stat().st_blocks * 512 for path in system.cluster.blocks_directory(0).glob("*.log"))
+    async def ask():
+        async with (blocks := BlockClient(system.cluster)).running():
+            return (await blocks.usage(0)).bytes
+
+    return trio.run(ask)
 
 
 def lose_contents(system):
@@ -27,7 +34,7 @@ def lose_contents(system):
 
 
 @needs_fuse
-@pytest.mark.medium
+@pytest.mark.full
 def test_an_ignored_error_fails_the_run_and_the_log_is_kept(tmp_path):
     with temporary_replicas(0, "async", tmp_path) as system:
         path = lose_contents(system)
@@ -41,7 +48,7 @@ def test_an_ignored_error_fails_the_run_and_the_log_is_kept(tmp_path):
 
 
 @needs_fuse
-@pytest.mark.medium
+@pytest.mark.full
 def test_a_run_that_fails_is_explained_once(tmp_path):
     with temporary_replicas(0, "async", tmp_path) as system:
         path = lose_contents(system)
@@ -57,7 +64,7 @@ def test_a_run_that_fails_is_explained_once(tmp_path):
 
 
 @needs_fuse
-@pytest.mark.medium
+@pytest.mark.full
 def test_each_run_stores_its_data_and_all_of_it_stays_readable(tmp_path):
     data, grown = os.urandom(1 << 20), []
     with temporary_replicas(0, "sync", tmp_path, contents="replicated") as system:
@@ -74,6 +81,16 @@ def test_each_run_stores_its_data_and_all_of_it_stays_readable(tmp_path):
 
 
 @pytest.mark.quick
-def test_another_file_system_is_left_alone(tmp_path):
+def test_another_file_system_is_left_alone(tmp_path, capsys):
     with pytest.raises(FileNotFoundError), checked_run(tmp_path):
         (tmp_path / "missing").read_bytes()
+    assert not capsys.readouterr().err
+
+
+@pytest.mark.quick
+def test_a_mount_that_cannot_be_asked_is_named_once(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(checked_runs.mounts, "mount_of", lambda _: (tmp_path, "fuse.qunfs"))
+    for _ in range(2):
+        with checked_run(tmp_path):
+            pass
+    assert capsys.readouterr().err.count(str(tmp_path)) == 1
