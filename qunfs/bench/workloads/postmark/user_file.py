@@ -13,8 +13,9 @@ from qunfs.protocol.model.errors import LocalError
 _BYTES_MAX: Final = 1 << 16
 _LEFT_OUT: Final = ("set location", "set report", "show", "help")
 """Lines that do not describe the workload.  The benchmark needs its own location, and the verbose report."""
-_MISREAD: Final = re.compile(r"(?!-?\d{1,9}$|[01]\d{9}$).*\d.*|[kmgt](i?b)?", re.IGNORECASE)
-"""Matches a unit, or a number that PostMark would silently cut off at its first other character, or overflow."""
+_MISREAD: Final = re.compile(r"(?![-+]?\d{1,10}$).*\d.*|[kmgt](i?b)?", re.IGNORECASE)
+"""Matches a unit, or a number that PostMark would silently cut off at its first other character."""
+_NUMBER_MAX: Final = 2**31 - 1
 
 
 class UserFile(NamedTuple):
@@ -53,9 +54,10 @@ def require_plain_numbers(path: Path) -> None:
     for number, line in _lines(path):
         if line.startswith("set ") and not line.startswith(_LEFT_OUT):
             words = line.split()[2:]
-            numbers_max = 2 if line.startswith("set size") else 1
-            if any(map(_MISREAD.fullmatch, words)) or sum(map(str.isdecimal, words)) > numbers_max:
-                remedy = "write whole numbers below two billion, without units or separators"
+            numbers = [int(word) for word in words if re.fullmatch(r"[-+]?\d{1,10}", word)]
+            has_too_many = len(numbers) > (2 if line.startswith("set size") else 1)
+            if any(map(_MISREAD.fullmatch, words)) or has_too_many or any(abs(one) > _NUMBER_MAX for one in numbers):
+                remedy = f"write whole numbers up to {_NUMBER_MAX}, without units or separators"
                 raise LocalError(f"{path}, line {number}: PostMark would misread {line[:60]!r}; {remedy}")
 
 

@@ -31,7 +31,17 @@ def test_a_wrong_line_is_named(tmp_path, line):
 
 
 @pytest.mark.parametrize(
-    "setting", ["size 1k", "size 500-900", "number 1,000", "number 1 000", "read 4 KB", "transactions 1e6", "seed 1.5"]
+    "setting",
+    [
+        "seed 2147483648",
+        "size 1k",
+        "size 500-900",
+        "number 1,000",
+        "number 1 000",
+        "read 4 KB",
+        "transactions 1e6",
+        "seed 1.5",
+    ],
 )
 def test_a_number_that_postmark_would_misread_is_refused(tmp_path, setting):
     (path := tmp_path / "f").write_text(f"set location /mnt/1k\nset bias read -1\nset {setting}\n")
@@ -39,6 +49,12 @@ def test_a_number_that_postmark_would_misread_is_refused(tmp_path, setting):
         read(path)
     with pytest.raises(LocalError, match="line 3:"):
         UserCommand(f"cd . && postmark '{path}'>out", "", tmp_path, [])
+
+
+@pytest.mark.parametrize("line", ["set seed 2147483647", "set size 1000 2000000000", "set number +100"])
+def test_a_number_that_postmark_reads_rightly_is_taken(tmp_path, line):
+    (path := tmp_path / "f").write_text(line)
+    assert read(path).settings == [line]
 
 
 @pytest.mark.full
