@@ -33,8 +33,9 @@ class Step:
 
 
 UNTAR: Final = 'tar -xf "$SOURCE/tree.tar"'
-_TOPS: Final = "for n in 1 2 3 4 5 6 7 8; do mkdir -p {}/$n; done"
-_UNTARS: Final = f"for top in {{}}/*; do {UNTAR} -C $top || echo failed {{}} done; wait"
+_TREES: Final = range(1, 9)
+_TOPS: Final = f"for n in {' '.join(map(str, _TREES))}; do mkdir -p {{}}/$n; done"
+_UNTARS: Final = 'for top in {}/*; do tar -xf "$SOURCE/${{top#*/}}.tar" -C $top || echo failed {} done; wait'
 _MD5SUM: Final = "find tree/lib -type f -exec md5sum {} +"
 _FIND: Final = r"find tree/lib -type f -printf '%p %s %m %T@\n' -o -printf '%p %m %T@\n'"
 COMMIT: Final = (
@@ -151,6 +152,10 @@ class CommandWorkload:
         (self.source / "Makefile").write_text(_makefile(files))
         (self.source / "rows.py").write_text(_ROWS.format(self.entries))
         self.run("tar --sort=name -cf tree.tar tree", self.source)
+        if {"untars", "untars-at-once"} & {*self.measured}:
+            for n in _TREES:  # The trees differ, because block servers would store equal ones only once.
+                tree.generate(self.source / f"{n}/tree", self.entries, self.seed + n)
+                self.run(f"tar --sort=name -C {n} -cf {n}.tar tree && rm -r {n}", self.source)
         if "git-clone" in self.measured:
             self.run(f"{COMMIT} && git repack -adq --window=0", self.source)
 

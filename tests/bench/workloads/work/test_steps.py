@@ -97,6 +97,7 @@ def test_eight_untars_leave_the_same_trees_in_a_row_and_at_once(tmp_path: Path) 
         assert job.run(step.command, top) == []
     job.check_results(top)
     assert len(list(top.glob("*/*/tree/lib"))) == 16
+    assert len({path.read_bytes() for path in top.glob("*/*/tree/lib/__init__.py")}) == 8
 
 
 @pytest.mark.full
