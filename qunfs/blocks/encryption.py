@@ -32,13 +32,13 @@ class ContentsCipher:
 
     def __init__(self, key: bytes) -> None:
         self._for_salts = [blake3(key, derive_key_context="qunfs blocks 1 salts").digest()]
-        """The keys for salts, of which the last is in use."""
+        """The keys for salts, of which the last is in use.  An empty one stands for a new key for each block."""
         self._for_keys = blake3(key, derive_key_context="qunfs blocks 1 keys").digest()
 
     @contextmanager
-    def unlike_earlier_blocks(self) -> Iterator[None]:
+    def unlike_earlier_blocks(self, *, or_each_other: bool = False) -> Iterator[None]:
         """Use new salts during the ``with`` block, so that no block equals one from outside it.  All can be read."""
-        self._for_salts.append(key := secrets.token_bytes(KEY_BYTES))
+        self._for_salts.append(key := b"" if or_each_other else secrets.token_bytes(KEY_BYTES))
         try:
             yield
         finally:
@@ -46,7 +46,7 @@ class ContentsCipher:
 
     def seal(self, plain: bytes, volume: int = 0) -> bytes:
         """Encrypt a block of a file in ``volume`` into the form that servers store."""
-        key = self._for_salts[-1]
+        key = self._for_salts[-1] or secrets.token_bytes(KEY_BYTES)
         if volume:
             key = blake3(key + volume.to_bytes(8), derive_key_context="qunfs blocks 1 volume salts").digest()
         salt = blake3(plain, key=key).digest(_SALT_BYTES)

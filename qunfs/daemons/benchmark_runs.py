@@ -1,7 +1,8 @@
 """The mount's side of a benchmark run, which lasts as long as the benchmark's connection.
 
-The mount sends a newline when the run has begun.  After the benchmark has shut down its side, the mount sends a JSON
-object that maps each kind of failure during the run to its last known cause.
+The benchmark sends "1" if even equal blocks within the run are to be stored, or else "0".  The mount sends a newline
+when the run has begun.  After the benchmark has shut down its side, the mount sends a JSON object that maps each kind
+of failure during the run to its last known cause.
 """
 
 import contextlib
@@ -33,8 +34,8 @@ async def serve_benchmarks(mountpoint: Path, seal: ContentsCipher | None, refuse
     async def serve(stream: trio.SocketStream) -> None:
         with contextlib.suppress(trio.BrokenResourceError):
             if is_trusted(cast(socket.socket, stream.socket)):
-                before = so_far()
-                with contextlib.nullcontext() if seal is None else seal.unlike_earlier_blocks():
+                stores_all, before = await stream.receive_some(1) == b"1", so_far()
+                with seal.unlike_earlier_blocks(or_each_other=stores_all) if seal else contextlib.nullcontext():
                     await stream.send_all(b"\n")
                     await stream.receive_some(1)
                 new = {kind: cause for kind, (count, cause) in so_far().items() if count > before.get(kind, (0,))[0]}

@@ -35,14 +35,16 @@ class RequestsFailed(LocalError):
 
 
 @contextlib.contextmanager
-def checked_run(directory: Path) -> Iterator[None]:
+def checked_run(directory: Path, *, stores_all: bool = False) -> Iterator[None]:
     """Treat the ``with`` block as one run in ``directory``.  Do nothing unless that is on a mount of qunfs.
 
-    The mount stores the run's data anew, even if the block servers have the same bytes.  Raises RequestsFailed if it
-    fails a request for lack of space or with EIO, which no tolerated fault explains.  Many programs ignore that.
+    The mount stores the run's data anew, even if the block servers have the same bytes.  ``stores_all`` extends that to
+    equal blocks within the run, for a workload such as PostMark, whose files all begin with the same bytes.
+
+    Raises RequestsFailed if the mount fails a request for lack of space or with EIO, which no tolerated fault explains.
     """
     mountpoint, kind = mounts.mount_of(directory.resolve())
-    mount = _connect(mountpoint) if kind in mounts.OURS else None
+    mount = _connect(mountpoint, stores_all) if kind in mounts.OURS else None
     if mount is None:
         if kind == "fuse.qunfs":
             _warn_unchecked(mountpoint)
@@ -60,13 +62,14 @@ def checked_run(directory: Path) -> Iterator[None]:
         _require_no_failures(mount, mountpoint, "")
 
 
-def _connect(mountpoint: Path) -> socket.socket | None:
+def _connect(mountpoint: Path, stores_all: bool) -> socket.socket | None:
     """Begin a run.  Return None if the mount is another user's, a snapshot's, or of an earlier release."""
     for pid in mounts.daemons_of(mountpoint):
         mount = socket.socket(socket.AF_UNIX)
         with contextlib.suppress(OSError):
             mount.settimeout(_ANSWER_S)
             mount.connect(benchmark_address(mountpoint, pid))
+            mount.sendall(b"%d" % stores_all)
             if is_trusted(mount) and mount.recv(1):
                 return mount
         mount.close()

@@ -15,6 +15,8 @@ from functools import partial
 from statistics import median
 from typing import Final
 
+import trio
+
 from qunfs.bench.harness.clients import ClientProcessGroup, client_processes
 from qunfs.bench.harness.cpu_usage import children, foreign, moment
 from qunfs.bench.harness.mounting import mounted_with
@@ -22,16 +24,22 @@ from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import FOREIGN_MAX, HEALTHY, Figures, significant
 from qunfs.bench.harness.rounds import PARTS, blamed_on, ratio_of
 from qunfs.bench.harness.runs import Tell
+from qunfs.bench.harness.servers import projected_ops_per_s
 from qunfs.bench.levels.faults import FaultInjector, copy_of
+from qunfs.bench.report.published_results import COMPARED_LEVELS
 from qunfs.bench.system import processes_of
 from qunfs.bench.workloads.counters import counter
+from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, increment_of
+from qunfs.bench.workloads.micro.in_process import InProcessClient, measure
+from qunfs.protocol.model.quorum import threshold
 
 _MODULE: Final = "qunfs.bench.levels.turn_client"
 _TRANSACTIONS: Final = 6
 """PostMark transactions in each brief measurement of a cluster.  A fixed count gives all clusters the same work."""
 _LATENCY_S: Final = 0.015
 _THROUGHPUT_S: Final = 0.05
-_PASSES: Final = {"PostMark": 1, "latency": 3, "throughput": 1}
+_INCREMENTS: Final = 8
+_PASSES: Final = {"PostMark": 1, "latency": 3, "throughput": 1, "projection": 1}
 """Brief measurements of each cluster per round, by metric.  The shortest vary most and cost least, so get more."""
 _WARM_UP_ROUNDS: Final = 2
 
@@ -110,6 +118,8 @@ def compare(
                 turns["throughput"] = partial(_throughput, client, max(loads))
             for name, turn in turns.items():
                 measures.setdefault(name, []).append(_Series(about, turn))
+        if loads and fault == HEALTHY and levels[0].system.is_temporary:
+            measures["projection"] = list(_projections(levels, stack))
         before = moment(set(pids))
         rounds = _take_turns(measures, end - time.monotonic(), lambda text: step(f"{fault}: {text}"))
         others = foreign(before, moment(set(pids))).share
@@ -172,3 +182,25 @@ def _latency_ms(client: ClientProcessGroup, loops: int) -> float:
 def _throughput(client: ClientProcessGroup, loops: int) -> float:
     ((latencies, seconds),) = client.ask({"loops": loops, "seconds": _THROUGHPUT_S})
     return len(latencies) / float(seconds)
+
+
+def _projections(levels: Sequence[FaultInjector], stack: contextlib.ExitStack) -> Iterator[_Series]:
+    """Yield a series that estimates throughput with one machine per server, for each fault tolerance (b, t).
+
+    Include the measured clusters' settings, and b=1 and b=5, which the Q/U paper compares.  The replicas run in this
+    process, which flatters them, so only the JSON has these series.
+    """
+    # Skip single-server clusters.  Replicas in one process warm the caches for each other, so a lone one would seem too
+    # slow.
+    measured = [(one.system.cluster.b, one.system.cluster.quorums.t) for one in levels if one.system.cluster.n > 1]
+    for b, t in dict.fromkeys([*((b, b) for b in COMPARED_LEVELS), *measured]):
+        quorums, directory = threshold(b, t), levels[0].system.scratch / f"projection-{b}-{t}"
+        directory.mkdir()
+        turn = partial(_projected, InProcessClient(directory, b, stack, t), quorums.n, quorums.q)
+        yield _Series({"b": b, "t": t, "n": quorums.n, "cluster": None}, turn)
+
+
+def _projected(core: InProcessClient, n: int, q: int) -> float:
+    call = increment_of(FIRST_COUNTER)
+    replica_us, _ = trio.run(measure, core, lambda _: core.update(call), _INCREMENTS, len)
+    return projected_ops_per_s(n, q, replica_us, round_trips=1) or 0.0

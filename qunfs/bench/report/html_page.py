@@ -135,7 +135,7 @@ def _level_comparison(table: levels.FaultLevelTable) -> str:
     return (
         f"<ul class='answers'>{items}</ul><div class='wide'><table class='levels'>{head}{body}</table></div>"
         f"<p class='small'>{'<br>'.join(map(html.escape, table.legend()))}</p><div class='plots shares'>{drawn}</div>"
-    ) + "<p class='small'>Error bars show how far the parts of the run differ. A single run has none.</p>" * bool(drawn)
+    ) + "<p class='small'>Error bars show how far the rounds differ, or a prediction's error.</p>" * bool(drawn)
 
 
 def _level(table: levels.FaultLevelTable, level: levels.Level) -> str:
@@ -245,7 +245,9 @@ def _range(one: Figures) -> str:
     return f"{shown(min(values))} - {shown(max(values))}" if len(values) > 1 else ""
 
 
-_SETTINGS: Final = frozenset({"workload", "variant", "operation", "cluster", "clients", "durability", "contents"})
+_SETTINGS: Final = frozenset(
+    {"workload", "variant", "operation", "cluster", "clients", "connections", "durability", "contents"}
+)
 """Columns that move into a note above the table if all rows have the same value."""
 _COSTS: Final = (
     ("p50 us", at("latency_us", "p50")),
@@ -273,7 +275,7 @@ _STEP: Final = (
 )
 _RESULT: Final = (
     *((name, at(name)) for name in ("workload", "variant", "attackers", "work", "operation", "size", "cluster")),
-    *((name, at(name)) for name in ("b", "t", "fault", "clients", "durability", "contents")),
+    *((name, at(name)) for name in ("b", "t", "fault", "clients", "connections", "durability", "contents")),
     ("ops/s", _ops_per_s),
     ("range", _range),
     ("of goodput alone", at("goodput_share")),

@@ -17,6 +17,7 @@ from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 from qunfs.base.formatting import plain
 from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, fault_of
 from qunfs.bench.harness.rounds import ROUNDS_MIN, SPREAD_MAX, Ratio, ratio_of
+from qunfs.bench.workloads.counters.counter import is_bundled
 
 Figures = Mapping[str, Any]
 T = TypeVar("T")
@@ -480,12 +481,12 @@ def tables(documents: Sequence[Figures]) -> list[FaultLevelTable]:
                 table.records[names[_level(one)], fault_of(one), measure] = one
         shown = {id(one) for one in table.records.values()}
         _add_turns(table, [document.get("turns") for document, one in group if id(one) in shown], names)
-        table.projected = projections(table.of(THROUGHPUT))
+        table.projected = _projections(table.of(THROUGHPUT))
         found.append(table)
     return sorted((table for table in found if table.records), key=lambda table: -len(table.records))
 
 
-def projections(records: Sequence[Figures]) -> dict[Level, Sequence[float]]:
+def _projections(records: Sequence[Figures]) -> dict[Level, Sequence[float]]:
     """Return each run's projected throughput by level, for the healthy temporary clusters with the most clients.
 
     Single servers are left out, since the clients limit them.  Return nothing unless there are levels to compare.
@@ -584,7 +585,8 @@ def _comparable(records: Sequence[Figures], measure: Metric, planned: set[int]) 
         records = [one for one in records if one["clients"] != (max(loads) if measure.is_time else min(loads))]
 
     def size(one: Figures) -> tuple[Any, ...]:
-        return tuple(one.get(name) for name in ("clients", "variant", "files", "transactions", "kernel_timeout_s"))
+        names = ("clients", "variant", "files", "transactions", "kernel_timeout_s")
+        return (*map(one.get, names), is_bundled(one))
 
     cells = Counter(its for its, _, _ in dict.fromkeys((size(one), _level(one), fault_of(one)) for one in records))
     best = max(cells, key=lambda its: (cells[its], -its[0] if measure.is_time else its[0]), default=None)

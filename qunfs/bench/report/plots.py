@@ -136,10 +136,16 @@ def throughput(records: Sequence[Figures]) -> "Figure | None":
     )
 
 
+def _is_underrated(records: Sequence[Figures]) -> bool:
+    """Return whether these are PBFT's runs with separate clients, which cannot fill its batches on few processors."""
+    return records[0]["workload"] == "pbft" and not any(map(is_bundled, records))
+
+
 def capacity(records: Sequence[Figures]) -> "Figure | None":
     """Plot the projected throughput with one machine per server against b, next to Figure 4 of the Q/U paper."""
     lines = [
-        by_faults(f"{label}, projected", ours, projected, best=True) for label, ours in _loops(records, "increment")
+        by_faults(f"{label}, projected" + " (at least)" * _is_underrated(ours), ours, projected, best=True)
+        for label, ours in _loops(records, "increment")
     ]
     lines += [
         paper_line(f"{label}, paper (measured, 2005)", points) for label, points in published_results.THROUGHPUT.items()

@@ -1,6 +1,5 @@
 """Format the estimated throughput of each fault level if every server had its own machine."""
 
-from collections.abc import Sequence
 from statistics import median
 from typing import Final
 
@@ -11,10 +10,8 @@ from qunfs.bench.report.levels import (
     DISTURBED,
     THROUGHPUT,
     FaultLevelTable,
-    Figures,
     Level,
     percent_range,
-    projections,
     rounded,
 )
 
@@ -27,16 +24,6 @@ LEGEND: Final = (
     "It is n/q divided by the busiest server's processor time for an update, because each update needs q of n servers.",
     "It leaves out the network and fsync, and assumes healthy servers and enough clients.",
 )
-
-
-def series_of(records: Sequence[Figures]) -> list[Figures]:
-    """Return the projections as series of the ``turns`` object in levels.json."""
-    found, series = projections(records), list[Figures]()
-    for level, rates in found.items():
-        share = ratio_of(rates, found[min(found)])
-        about = {"measure": "projection", "b": level.b, "t": level.t, "n": level.n, "cluster": None}
-        series.append(about | {"share": share.value, "spread": [share.low, share.high], "values": rates})
-    return series
 
 
 def shares(table: FaultLevelTable) -> dict[Level, Ratio]:

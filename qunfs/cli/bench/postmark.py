@@ -302,7 +302,9 @@ def show(view: BenchmarkProgress, progress: "Progress") -> None:
 def _where(one: Figures) -> str:
     from qunfs.bench.harness.targets import conditions_of
 
-    return str(one["variant"]) if one["b"] is None else f"b={one['b']}{conditions_of(one)}, {one['variant']}"
+    if one["b"] is None:
+        return str(one["variant"])
+    return ", ".join(filter(None, (f"b={one['b']}{conditions_of(one)}", one["variant"], one.get("mount_options"))))
 
 
 def _cpu_ms(name: str) -> Callable[[Figures], str]:

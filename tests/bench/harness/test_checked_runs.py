@@ -65,19 +65,20 @@ def test_a_run_that_fails_is_explained_once(tmp_path):
 
 @needs_fuse
 @pytest.mark.full
-def test_each_run_stores_its_data_and_all_of_it_stays_readable(tmp_path):
+@pytest.mark.parametrize("stores_all", [False, True])
+def test_each_run_stores_its_data_and_all_of_it_stays_readable(tmp_path, stores_all):
     data, grown = os.urandom(1 << 20), []
     with temporary_replicas(0, "sync", tmp_path, contents="replicated") as system:
         with mounted_with(system, ""):
             for number in range(3):
                 before = stored_bytes(system)
-                with checked_run(system.mountpoint):
+                with checked_run(system.mountpoint, stores_all=stores_all):
                     for copy in "ab":
                         (system.mountpoint / f"{number}{copy}").write_bytes(data)
                 grown.append((stored_bytes(system) - before) / len(data))
         with mounted_with(system, "cache_mb=0"):
             assert [path.read_bytes() for path in system.mountpoint.iterdir()] == [data] * 6
-    assert grown == [pytest.approx(1, abs=0.2)] * 3
+    assert grown == [pytest.approx(1 + stores_all, abs=0.2)] * 3
 
 
 @pytest.mark.quick

@@ -39,6 +39,15 @@ def turns(highest=(0.25,) * 10):
     return {"disturbed": False, "series": found}
 
 
+def projected(**more):
+    """Return a comparison whose runs with many clients have projections."""
+    records = [*comparison(**more), measured("counter", 5, "healthy", 10, clients=16, **more)]
+    for one in records:
+        rate = {0: 5000, 1: 1000, 2: 900, 5: 750}[one["b"]] * (1 if one["clients"] > 1 else 7)
+        one["runs"] = [one["runs"][0] | {"projected_ops_per_s": rate * speed} for speed in DRIFT]
+    return records
+
+
 @pytest.mark.quick
 def test_drift_and_single_outliers_leave_a_ratio_alone():
     theirs = [speed for speed in DRIFT for _ in range(2)]
@@ -97,7 +106,11 @@ def test_turns_are_not_compared_with_a_level_that_took_no_part():
     later = document("postmark", [measured("postmark", 3, "healthy", 40)])
     (table,) = levels.tables([document("levels", comparison(), turns=turns()), later])
     assert [table.share(level, "healthy", levels.POSTMARK) for level in table.levels] == [1, 0.5, 0.375, 0.1]
-    assert table.projected
+
+
+def test_the_projection_from_replicas_in_one_process_is_not_shown():
+    records = [one | {"runs": [one["runs"][0] | {"projected_ops_per_s": None}]} for one in comparison()]
+    assert not table_of(records, turns=turns()).projected
 
 
 def test_unsteady_turns_give_no_conclusion():
@@ -129,24 +142,24 @@ def test_the_cost_of_a_fault_is_stated_only_if_three_runs_agree(rates, said):
 
 def test_the_projection_is_labelled_and_stands_beside_the_paper(capsys, monkeypatch):
     monkeypatch.setattr(html_page, "why_no_plots", lambda: "they take long")
-    made = document("levels", comparison(), turns=turns())
+    made = document("levels", projected())
     for view in (*both_views(capsys, made), markdown([made])):
-        assert "75% of the throughput of b=1. The Q/U paper measured 64%" in view.partition(projection.TITLE)[2]
+        assert all(share in view.partition(projection.TITLE)[2] for share in ("75%", "64%"))
     (panel,) = level_plot.projected(levels.tables([made])[0])
     ours, theirs = (line for line in panel.lines if line.x)
     assert (ours.projected, ours.x, ours.y, theirs.y) == (True, [0, 1, 4], [1, 0.9, 0.75], [1, 0.64])
 
 
 @pytest.mark.parametrize("disturbed", [True, False])
-def test_the_projection_is_marked_if_the_turns_were_disturbed(disturbed):
-    table = table_of(comparison(), turns=turns() | {"disturbed": disturbed})
+def test_the_projection_is_marked_if_its_runs_were_disturbed(disturbed):
+    table = table_of(projected(disturbed=disturbed))
     texts = (projection.sentence(table), projection.legend(table)[-1], level_plot.projected(table)[0].title)
     assert ["disturbed" in text.lower() for text in texts] == [disturbed] * 3
     assert {"*" in row[2] for row in projection.rows(table)[1:]} == {disturbed}
 
 
 def test_an_unsteady_projection_gives_no_conclusion():
-    table = table_of(comparison(), turns=turns())
+    table = table_of(projected())
     table.projected[max(table.projected)] = [750] * len(DRIFT)
     assert projection.sentence(table).startswith("The runs differ too much for a projection")
 

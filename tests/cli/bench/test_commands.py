@@ -258,7 +258,7 @@ def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, mo
         *(("projection", b) for b in (1, 5)),
     ]
     assert list(json.loads((out / "levels.json").read_text())["turns"]["faults"]) == ["lying", "dead"]
-    assert "(a projection)" in text.partition("<details")[0]
+    assert [one["predicted_ops_per_s"] > 0 for one in levels if one["workload"] == "postmark"] == [True] * 4
     assert 'src="http' not in text
     assert [one["b"] for one in json.loads((out / "pbft.json").read_text())["results"]] == [1, 1]
     for name in ("counter", "pbft"):

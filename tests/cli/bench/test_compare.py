@@ -105,3 +105,12 @@ def test_a_relative_path_to_the_users_directory_is_pointed_out(place, tmp_path, 
 @pytest.mark.parametrize("words", [("compare", "--run=a", "--run", "b"), ("postmark", "--config=a", "--config=b")])
 def test_a_second_job_is_refused(tmp_path, words):
     assert bench(*words, cwd=tmp_path).returncode == 2
+
+
+@pytest.mark.parametrize("flags", [(), ("--no-prediction",)], ids=["default", "left out"])
+def test_the_prediction_comes_from_runs_of_its_own(place, tmp_path, flags):
+    words = ("-b", "0,1", "--under", "healthy", "--repeat", 1, "--run", "touch f; echo >>$OLDPWD/runs", *flags)
+    made = result("compare", *words, "--in", place, cwd=tmp_path)
+    assert [one.get("predicted_ops_per_s", 0) > 0 for one in made["results"]] == [not flags] * 2
+    assert [(one["repeat"], one["unix_connections"]) for one in made["results"]] == [(1, 1)] * 2
+    assert len((tmp_path / "runs").read_text()) == (3 if flags else 5)

@@ -67,3 +67,11 @@ def test_a_run_in_memory_is_marked(tmp_path):
     assert (made["file_system"], made["in_memory"]) == ("tmpfs", True)
     assert len(lines := in_memory([made])) == 1
     assert lines[0] in page([made], [])
+
+
+@pytest.mark.full
+@needs_fuse
+@needs("postmark")
+def test_several_levels_get_a_prediction(tmp_path):
+    made = result("postmark", "-b", "0,1", "--files", 20, "--transactions", 20, "--attempts", 1, "--in", tmp_path)
+    assert [one["predicted_ops_per_s"] > 0 for one in made["results"]] == [True, True]

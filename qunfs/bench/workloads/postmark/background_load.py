@@ -35,7 +35,7 @@ def repeated(
     size = (transactions // _TRANSACTIONS_PER_FILE, transactions)
     directory.mkdir(exist_ok=True)
     while goes_on(len(runs)):
-        with checked_run(directory):
+        with checked_run(directory, stores_all=True):
             began = time.monotonic()
             result = postmark.run(directory, system.scratch, *size, lambda _: watch())
             runs.append(Span(began, time.monotonic()))

@@ -103,7 +103,7 @@ def measure(
         os.sync()  # Flush earlier writes, so that their disk I/O does not fall into this run.
         meter = _TransactionPhaseMeter(servers or NoServers(), clients(), watch, strike)
         paced = transaction_latency.changes_of(directory) if "fault" in made else contextlib.nullcontext(list[int]())
-        with checked_run(directory):
+        with checked_run(directory, stores_all=True):
             with meter.transactions, paced as times:
                 result = postmark.run(directory, scratch, files, transactions, meter, settings, clocks)
             check(result, expected or result.counts)

@@ -94,7 +94,9 @@ def _all_steps(
             for step in steps:
                 tell(f"{what}: {step.name}")
                 if step.name in job.measured:
-                    with checked_run(place.root):  # Several steps write the same tree.
+                    with checked_run(
+                        place.root, stores_all=step.name == "postmark"
+                    ):  # Several steps write the same tree.
                         parts.append(measure(job, step, top, place, serving, others, strike))
                 else:
                     job.run(step.before, top)
