@@ -93,7 +93,6 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
     from qunfs.daemons.benchmark_runs import serve_benchmarks
     from qunfs.daemons.block_access import block_access
     from qunfs.daemons.trace_source import serve_tracers
-    from qunfs.delegation.holder import Mode
     from qunfs.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
     from qunfs.fuse_client.binding import request_loop
     from qunfs.fuse_client.binding.handlers import current
@@ -113,10 +112,8 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         block_access(request.cluster, request.client, _cache_bytes(request)) as (blocks, access),
         trio.open_nursery() as nursery,
     ):
-        # With write-back, do not spread objects over different preferred quorums: queued updates are sent as one batch
-        # only while their preferred quorum stays the same.
-        spreads = options.delegations is not Mode.ASYNC
-        service = MetadataService(core, request.cluster.n, secrets.randbits, spreads=spreads)
+        # A tree that stays in one preferred quorum needs no syncs between replicas, and its updates can share batches.
+        service = MetadataService(core, request.cluster.n, secrets.randbits, spreads=False)
         nursery.start_soon(stop_on_signals, nursery.cancel_scope, "unmounting")
         nursery.start_soon(_keep_record, request, core, counters, blocks)
         nursery.start_soon(tell_counts, throttle)
