@@ -165,7 +165,7 @@ class LeaseLifecycle:
         row: LeaseRow = yield from self._update(call)
         if self.owed and (row.stage is WriteBackStage.ASKED or row.state == LeaseState.RECALLED):
             now = self._context.now()  # No client can have been waiting since before the last renewal.
-            extended_s = min(now - self._checked - LEASE_S / 2, EXTENSION_MAX_S)
+            extended_s = min(now - self._context.rpc.without_outage(self._checked) - LEASE_S / 2, EXTENSION_MAX_S)
             self._backoff_until = max(self._backoff_until, now + extended_s / PATIENCE_SHARE)
 
     def _update(self, call: Call) -> Running:

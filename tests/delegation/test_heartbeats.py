@@ -7,6 +7,7 @@ import pytest
 from qunfs.delegation.holder import Mode
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.client.lease_exemptions import PATIENCE_SHARE
 from qunfs.protocol.model.lease import HEARTBEAT, OPEN, LeaseRow, new_lease, pass_for_all, unpack_lease_row
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.protocol_numbers import HEARTBEATS, QUEUES
@@ -209,6 +210,23 @@ def test_an_undisturbed_holder_sends_no_heartbeats(stage, holder):
     stage.wait(6)
     assert row_of(stage, holder.lease).heartbeats == 0
     assert holder.knows(chmod(FILE, 0o600))
+
+
+@pytest.mark.full
+@either
+@pytest.mark.parametrize("before_s", [0.3, 3.0])
+def test_a_pause_of_all_replicas_is_charged_to_no_budget(stage, holder, waiter, call, before_s):
+    queue_lock_file(holder, before_s + 8.2)
+    ticket = waiter.begin(call)
+    stage.wait(before_s)
+    cut_off(waiter, 8)
+    cut_off(holder, 8)
+    stage.wait(8)
+    assert saw_lock_file(call, waiter.reply(ticket))
+    passes = waiter.client._context.passes
+    for budget in (passes.for_flushes, passes._for_recalls, passes.for_heartbeats):
+        assert all(budget._full_s - left_s < before_s + 1 for left_s, _ in budget._left_at.values())
+    assert holder.client.tenure._backoff_until < holder.now() + (before_s + 1) / PATIENCE_SHARE
 
 
 def test_an_outage_in_which_nobody_waits_does_not_end_write_back(stage, holder):

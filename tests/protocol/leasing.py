@@ -18,8 +18,8 @@ LEASED.leased.add("ledger.fetch")
 
 
 class Cluster(Harness):
-    def __init__(self):
-        super().__init__(threshold(1), LEASED, clients=[1, 2, 3])
+    def __init__(self, clients=3):
+        super().__init__(threshold(1), LEASED, clients=list(range(1, clients + 1)))
         for replica in self.replicas.values():
             replica.begin()
         self.links = 0

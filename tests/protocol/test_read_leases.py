@@ -291,6 +291,83 @@ def test_a_hoarder_gets_its_share_of_a_fifth_at_each_replica(cluster, connection
     assert 0 < 6 * waited_s / now < 0.2
 
 
+def _far_readers(cluster, count, objects_of):
+    """Return mounts, 20 to 100 ms away, that have leased some objects once and keep reading A."""
+    readers = [Mount(cluster, 4 + number) for number in range(count)]
+    for number, reader in enumerate(readers):
+        reader.lease(A, *objects_of(number))
+        reader.request_s = reader.reply_s = 0.05 - 0.04 * number / count
+        reader.keep_reading()
+    return readers
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("are_apart", [False, True], ids=["the same objects", "each its own"])
+@pytest.mark.parametrize("count", [1, 20])
+def test_readers_that_have_listed_once_cost_a_writer_two_round_trips(count, are_apart):
+    cluster, objects, waited_s = Cluster(30), range(60, 1260, 6), 0.0
+    readers = _far_readers(cluster, count, lambda number: objects[number::count] if are_apart else objects)
+    for obj in objects:
+        waited_s += cluster.writer.write(obj) - 0.002
+        cluster.wait(0.1)
+    # Readers that hold the same objects are awaited together.
+    assert waited_s < 2 * (sum(2 * reader.reply_s for reader in readers) if are_apart else 0.1) + 0.2
+    for reader in readers:
+        reader.ask(A)
+    assert [reader.cached(A) for reader in readers] == [0] * count
+
+
+@pytest.mark.full
+def test_a_reader_beside_a_slow_steady_writer_has_leases_on_what_does_not_change():
+    cluster, objects, hits = Cluster(30), range(60, 660, 6), []
+    (reader,) = _far_readers(cluster, 1, lambda _: objects)
+    for obj in objects:
+        cluster.writer.write(obj)
+        cluster.wait(0.5)
+        hits.append(reader.cached(A) == 0)
+        reader.ask(A)
+    assert all(hits[20:])
+
+
+def test_one_change_now_and_then_leaves_a_far_reader_its_other_leases():
+    cluster, objects = Cluster(30), range(60, 84, 6)
+    (reader,) = _far_readers(cluster, 1, lambda _: objects)
+    for obj in objects:
+        cluster.writer.write(obj)
+        cluster.wait(10)
+    assert reader.cached(A) == 0
+
+
+@pytest.mark.parametrize("readers", [1, 20, 200])
+def test_all_readers_together_get_a_tenth_however_often_they_lease(cluster, readers):
+    """Each object has one reader, which answers after 0.1 s.  It may do so at another moment at each replica."""
+    leases, now, waits = granted.GrantedLeases(6, cluster.replicas[0].counters), 0.0, []
+    for obj in range(1, 20_000):
+        origin, began = obj % readers, now
+        leases.renew(origin, origin, RIGHTS, LeaseRenewal(1 << 60, now), now)
+        leases.grant(origin, obj, [(obj, b"")], now)
+        if leases.recall([obj], "writer", obj, now):
+            leases.renew(origin, origin, RIGHTS, LeaseRenewal(1 << 60), now := now + 0.1)
+        waits.append(now - began)
+        now += 0.5
+    lasting = waits[len(waits) // 2 :]
+    assert 0 < 6 * sum(lasting) / (sum(lasting) + 0.5 * len(lasting)) < 0.1
+
+
+@pytest.mark.parametrize("event", ["tick", "sweep", "renew"])
+def test_a_pause_of_the_replica_is_not_charged_to_readers(cluster, event):
+    leases = granted.GrantedLeases(6, cluster.replicas[0].counters)
+    leases.renew("reader", 2, RIGHTS, LeaseRenewal(0, 0.0), 0.0)
+    leases.grant("reader", 1, [(A, b"")], 0.0)
+    assert leases.recall([A], "writer", 1, 0.0)
+    if event != "renew":
+        getattr(leases, event)(60.0)
+    leases.renew("reader", 2, RIGHTS, LeaseRenewal(9), 60.0)
+    for origin in ("reader", "another with its keys"):
+        leases.renew(origin, 2, RIGHTS, LeaseRenewal(9, 63.0), 63.0)
+        assert leases._readers[origin].until > 63.5
+
+
 def _write_beside_a_dead_reader(cluster, obj):
     dead = Mount(cluster, 2)
     dead.ask(obj)

@@ -32,8 +32,7 @@ class HolderTimeout:
         if context.moved_at > self._polled:  # No replica was reachable during the resize, so restart the wait.
             self._polled, self._waited_s, self._silent_s = context.moved_at, 0.0, 0.0
         if self._waited_s >= WAIT_S:  # Charge the holder's wait budget now, so that a cancelled wait counts too.
-            # Cap the charge, because an outage is not the holder's fault.
-            budget.spend(self._holder, max(self._polled, now - WAIT_S), now)
+            budget.spend(self._holder, max(context.rpc.without_outage(self._polled), now - WAIT_S), now)
         poll_s = min(now - self._polled, _POLL_MAX_S)
         self._waited_s += poll_s
         self._silent_s = self._silent_s + poll_s if self._is_own or row.heartbeats == self._heartbeats else 0.0

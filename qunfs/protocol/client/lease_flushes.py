@@ -55,7 +55,8 @@ class LeaseFlushWait:
             row = yield from self._call(STEP, pack((serial, first.steps)))
         asked, late_s, timeout = context.now(), 0.0, HolderTimeout(context, self._lease, row)
         while self._is_pending(first, row) and not timeout.has_expired(row):
-            late_s = context.now() - asked  # A distant reader's own round trips are not charged to the holder.
+            # A distant reader's own round trips are not charged to the holder.
+            late_s = context.now() - context.rpc.without_outage(asked)
             yield Pause(ASK_EVERY_S)
             row = yield from self._call(CHECK, NO_ARGUMENT)
         context.passes.for_flushes.spend(holder_of(self._lease), context.now() - min(late_s, WAIT_S), context.now())

@@ -91,7 +91,7 @@ class Recalls:
                 break
             yield Pause(ASK_EVERY_S)
         passes.add(lease)
-        passes.waited(holder, max(began, context.now() - WAIT_S), context.now())
+        passes.waited(holder, max(context.rpc.without_outage(began), context.now() - WAIT_S), context.now())
 
     def overtake(self, lease: bytes, row: LeaseRow, is_silent: bool) -> Running:
         """Record that this client continues without the updates that the holder may have queued.

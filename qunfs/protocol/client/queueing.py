@@ -191,7 +191,9 @@ class Place:
     def leave(self, done: UpdateRound | None = None) -> None:
         """Leave the queue.  The servers that have run the update in the round ``done`` need not be told."""
         gone, ticket = (0, 0) if done is None else (done.agreed, done.candidate.lt.time + 1)
-        self._leave(ticket, gone)
+        # An update that has failed makes no version, so its time may be far ahead of some of its objects.
+        is_ahead = len(self._objects) > 1 and any(self._next_time(obj) < ticket for obj in self._objects)
+        self._leave(0 if is_ahead else ticket, gone)
 
     def _leave(self, ticket: int, gone: int = 0) -> None:
         if self._objects:

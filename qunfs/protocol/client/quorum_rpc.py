@@ -27,7 +27,7 @@ from qunfs.protocol.model.parsing import (
     pending_vectors,
     reply_head_untrusted,
 )
-from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
+from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of, servers_of
 from qunfs.protocol.model.recent_cache import Recent
 
 PROBE_MIN_S: Final = 0.05
@@ -217,6 +217,8 @@ class QuorumRpc:
         """The servers that missed a reply deadline and have sent nothing since."""
         self._missed: dict[int, float] = {}
         """Map from a silent server to the send time of the first request that it missed, plus any excused time."""
+        self._outage = (0.0, 0.0)
+        """Start and end of the last time in which more servers were silent than can be faulty."""
         self._lateness = Lateness()
         self._in_flight = InFlight(quorums)
         self._pings: Recent[int, bool] = Recent(_PINGS_KEPT)
@@ -293,6 +295,11 @@ class QuorumRpc:
     def first_of(self, order: Sequence[int], now: float) -> int:
         """Return the server that a phase with this order asks first."""
         return min(order, key=lambda s: (s not in self.reachable, self._is_asked_last(s, now), s in self._silent))
+
+    def without_outage(self, began: float) -> float:
+        """Return the start of a wait, moved on by any time since then in which the servers stood still."""
+        start, end = self._outage
+        return began + max(0.0, end - max(start, began))
 
     def round_trip_s(self) -> float:
         """Return a high estimate of the round-trip time, which follows an increase at once."""
@@ -563,6 +570,10 @@ class QuorumRpc:
 
     def _end_silence(self, server: int, now: float) -> None:
         """Handle a message from a server that was silent.  After a short pause it regains its usual rank at once."""
+        last = completing(self._quorums.exceeds_faulty, sorted(self._silent, key=self._missed.__getitem__))
+        if last is not None:
+            start = self._missed[last]
+            self._outage = min(start, self._outage[0]) if start <= self._outage[1] else start, now
         self._forgive_common_silence(now)
         self._silent.discard(server)
         missed = self._missed.pop(server)

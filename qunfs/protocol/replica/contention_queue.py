@@ -11,7 +11,7 @@ from typing import Final, Generic, TypeVar
 
 from qunfs.protocol.model.messages import Enqueue
 from qunfs.protocol.model.recent_cache import Recent
-from qunfs.protocol.replica.admission import Rights
+from qunfs.protocol.replica.admission import Rights, running_since
 from qunfs.protocol.replica.time_slicing import SLOT_S, Turns
 
 _Origin = TypeVar("_Origin")
@@ -42,6 +42,8 @@ class Waiter(Generic[_Origin]):
         """The time that it may spend at the front, or 0 if it has no place and is answered like any read."""
         self.time = 0
         """The latest logical time of its objects when it was called."""
+        self.times: dict[int, int] = {}
+        """The same for each object."""
         self.calls = 0
         """Number of times that it has come to the front."""
         self.passed = 0
@@ -56,14 +58,6 @@ class Waiter(Generic[_Origin]):
 
 def _hold_max_s(rights: Rights) -> float:
     return HOLD_MAX_S if rights.read_write and not rights.volume else LIMITED_HOLD_MAX_S
-
-
-def _after(waiter: Waiter[_Origin]) -> int:
-    """Return the next ticket of a waiter that leaves the front without an update.
-
-    It must not depend on who waits at this replica.  Replicas would then disagree, which makes more waiters fail.
-    """
-    return max(waiter.rank[0], waiter.time + 1) + 1
 
 
 def _rank(waiter: Waiter[_Origin]) -> tuple[int, int, int, int]:
@@ -115,7 +109,8 @@ class ContentionQueue(Generic[_Origin]):
         self._charge(now)
         for old in self._of(waiter.origin, waiter.request.lot):
             waiter.passed = old.passed if old.number == waiter.number else 0
-            waiter.time, waiter.met_turns, waiter.met_others = old.time, old.met_turns, old.met_others
+            waiter.time, waiter.times = old.time, old.times
+            waiter.met_turns, waiter.met_others = old.met_turns, old.met_others
             self._drop(old, [obj for obj in old.objects if obj not in waiter.objects])
         # A time too short for an update would be wasted too, so a busy client would never get out of debt.
         waiter.hold_s = min(waiter.request.hold_ms / 1000, max(left_s, LIMITED_HOLD_MAX_S))
@@ -196,7 +191,17 @@ class ContentionQueue(Generic[_Origin]):
                 if not is_served and obj not in self._turns.contests:
                     self._note_waste((obj, waiter.client))
                 del self._held_s[obj, waiter.client], self._last_called[obj, waiter.client]
-                self._send_back(waiter.client, obj, ticket if is_earned else max(ticket, _after(waiter)))
+                self._send_back(waiter.client, obj, ticket if is_earned else max(ticket, self._after(obj, waiter)))
+
+    def _after(self, obj: int, waiter: Waiter[_Origin]) -> int:
+        """Return the next ticket on an object for a waiter that leaves the front without an update.
+
+        It must not depend on who waits at this replica.  Replicas would then disagree, which makes more waiters fail.
+        Nor may it depend on the waiter's other objects, whose logical times may be far ahead.
+        """
+        # A waiter for several objects may have gone first by a tie on each, and must not win the next one too.
+        ticket = self._rank_on(obj, waiter)[0] + (len(waiter.objects) > 1)
+        return max(ticket, waiter.times.get(obj, 0) + 1) + 1
 
     def _note_waste(self, key: tuple[int, int]) -> None:
         """Shorten a client's next times at the front.  The debt is bounded, since a dead machine may leave many."""
@@ -221,8 +226,9 @@ class ContentionQueue(Generic[_Origin]):
         waiter.rank = (max(floor, request.ticket), request.ticket, request.lot, waiter.client)
 
     def _charge(self, now: float) -> None:
+        held_s = now - running_since(self._charged, now)
         for obj, waiter in self.fronts.items():
-            self._held_s[obj, waiter.client] = self._held_s.get((obj, waiter.client), 0.0) + now - self._charged
+            self._held_s[obj, waiter.client] = self._held_s.get((obj, waiter.client), 0.0) + held_s
         self._charged = now
 
     def _in_turn(self) -> list[Waiter[_Origin]]:
@@ -240,7 +246,7 @@ class ContentionQueue(Generic[_Origin]):
         return [waiter for waiter, claim in zip(self._waiters, claims, strict=True) if claim in allowed]
 
     def _first_on_each(self, waiters: list[Waiter[_Origin]]) -> list[Waiter[_Origin]]:
-        """Return the waiters for several busy objects that are first on each, by that object's own tickets."""
+        """Return the waiters for several objects that are first on each, by that object's own tickets."""
         joint = [one for one in waiters if one.tickets]
         if not joint:
             return joint
@@ -248,7 +254,6 @@ class ContentionQueue(Generic[_Origin]):
         for waiter in waiters:
             for obj in waiter.objects:
                 rivals.setdefault(obj, []).append(waiter)
-        joint = [one for one in joint if sum([len(rivals[obj]) > 1 for obj in one.objects]) > 1]
         needed = {obj for one in joint for obj in one.objects}
         first = {obj: min(rivals[obj], key=partial(self._rank_on, obj)) for obj in needed}
         return [one for one in joint if all(first[obj] is one for obj in one.objects)]

@@ -11,7 +11,7 @@ from typing import Final, Generic, TypeVar
 from qunfs.protocol.model.messages import LeaseNotice, LeaseRenewal
 from qunfs.protocol.model.read_leases import GRANT, HONOURED_S, LEASES_MAX, TERM_S, precedes
 from qunfs.protocol.model.recent_cache import Recent
-from qunfs.protocol.replica.admission import ANY_OBJECT, Rights
+from qunfs.protocol.replica.admission import ANY_OBJECT, Rights, running_since
 
 _Origin = TypeVar("_Origin")
 
@@ -27,8 +27,12 @@ _ROOM_EVERY_S: Final = 10.0
 _IDLE_S: Final = 600.0
 """Time without a term after which a connection's leases are recalled, to make room for others."""
 _SHARE: Final = 0.15
-"""Share of the time for which one client may delay updates, summed over all replicas.  A connection gets half."""
+"""Share of the time for which one client may delay updates, summed over all replicas.
+
+All connections together get half of it, unless they are malevolent.
+"""
 _CONNECTION_BURST_S: Final = 0.1
+_REPAY_EVERY_S: Final = 0.25
 _CLIENT_BURST_S: Final = 0.6
 """Just over one term, because a malevolent client can spend the replicas' bursts one after another."""
 
@@ -55,8 +59,12 @@ class _Budget:
 class _Reader(Generic[_Origin]):
     """The leases of one connection."""
 
-    def __init__(self, origin: _Origin, client: int, rights: Rights, own: _Budget, shared: _Budget) -> None:
-        self.origin, self.client, self.rights, self.own, self.shared = origin, client, rights, own, shared
+    def __init__(self, origin: _Origin, client: int, rights: Rights, shared: _Budget) -> None:
+        self.origin, self.client, self.rights, self.shared = origin, client, rights, shared
+        self.owed_s = 0.0
+        """Its part of the time for which updates have waited, as far as that is not repaid."""
+        self.sharers = 0
+        """Divisor of the rate at which it repays, because other connections owe too.  It is 0 without a debt."""
         self.until = self.made_room_at = -math.inf
         self.is_closed = False
         self.serial = self.last_query = 0
@@ -67,9 +75,16 @@ class _Reader(Generic[_Origin]):
         self.recalls: deque[tuple[int, float, list[int]]] = deque()
         """The recalls that it may not have obeyed yet: the notice's number, the end of the term, and the objects."""
 
+    def holds_too_much(self) -> bool:
+        """Return whether a recall is to take all its leases, because it has only just delayed updates.
+
+        More of them are likely to change, as after a listing.  It can then lease anew what it still uses.
+        """
+        return self.owed_s * self.sharers > _CONNECTION_BURST_S / 2
+
     def allowed_term_s(self, now: float) -> float:
         """Return the length of a new term, which the client's budget must cover in full."""
-        return min(HONOURED_S, self.shared.left_s(now)) if self.own.left_s(now) > 0 else 0.0
+        return min(HONOURED_S, self.shared.left_s(now)) if self.owed_s < _CONNECTION_BURST_S else 0.0
 
 
 class GrantedLeases(Generic[_Origin]):
@@ -86,7 +101,8 @@ class GrantedLeases(Generic[_Origin]):
         self._changed_at: Recent[int, float] = Recent(_CHANGES_KEPT)
         self._budgets: dict[int, _Budget] = {}
         self._delaying: dict[_Reader[_Origin], None] = {}
-        self._charged_at = 0.0
+        self._owing: dict[_Reader[_Origin], None] = {}
+        self._charged_at = self._repaid_at = 0.0
         self._unknown_until = -math.inf
         self.awaited: set[int] = set()
         """The objects whose changes wait.  ANY_OBJECT stands for leases that this replica does not know."""
@@ -100,8 +116,7 @@ class GrantedLeases(Generic[_Origin]):
         reader = self._readers.get(origin)
         if reader is None:
             shared = self._budgets.setdefault(client, _Budget(self._share, _CLIENT_BURST_S))
-            own = _Budget(self._share / 2, _CONNECTION_BURST_S)
-            reader = self._readers[origin] = _Reader(origin, client, rights, own, shared)
+            reader = self._readers[origin] = _Reader(origin, client, rights, shared)
         self._charge(now)
         if message.is_last:
             reader.until, reader.is_closed = -math.inf, True
@@ -209,7 +224,7 @@ class GrantedLeases(Generic[_Origin]):
                 del reader.objects[obj]
                 self._release(reader, [obj])
             else:
-                self._recall(reader, [obj], now)
+                self._recall(reader, list(reader.objects) if reader.holds_too_much() else [obj], now)
         self._delaying.update(dict.fromkeys(self._holders.get(obj, [])))
 
     def _has_returned(self, reader: _Reader[_Origin], origin: _Origin, request: int) -> bool:
@@ -255,10 +270,27 @@ class GrantedLeases(Generic[_Origin]):
 
     def _charge(self, now: float) -> None:
         """Charge the time since the last call to the readers that updates wait for, and once to each client."""
-        since, self._charged_at = self._charged_at, now
+        since, self._charged_at = running_since(self._charged_at, now), now
+        owing = len(self._owing)
         if self._delaying and now > since:
-            for budget in {budget for reader in self._delaying for budget in (reader.own, reader.shared)}:
+            for budget in {reader.shared for reader in self._delaying}:
                 budget.charge(since, now)
+            for reader in self._delaying:
+                reader.owed_s += (now - since) / len(self._delaying)
+                self._owing[reader] = None
+        if len(self._owing) > owing or now >= self._repaid_at + _REPAY_EVERY_S:
+            self._repay(now)
+
+    def _repay(self, now: float) -> None:
+        """Divide the connections' one share among the clients that owe time, and then among their connections."""
+        repaid_s, self._repaid_at = (now - self._repaid_at) * self._share / 2, now
+        connections = Counter([reader.client for reader in self._owing])
+        for reader in list(self._owing):
+            if reader.sharers:  # A new debtor repays nothing for the time before its debt.
+                reader.owed_s = max(0.0, reader.owed_s - repaid_s / reader.sharers)
+            reader.sharers = len(connections) * connections[reader.client] if reader.owed_s else 0
+            if not reader.owed_s:
+                del self._owing[reader]
 
     def tick(self, now: float) -> None:
         """Stop waiting for terms that are over.  Call this often while ``awaited`` is not empty."""
@@ -277,3 +309,4 @@ class GrantedLeases(Generic[_Origin]):
                 self._recall(reader, list(reader.objects), now)
                 if reader.is_closed:
                     del self._readers[reader.origin]
+                    self._owing.pop(reader, None)

@@ -456,7 +456,8 @@ class Replica:
         for waiter in called:
             item = QueryItem(waiter.objects, (b"",) * len(waiter.objects), want_auth=True)
             try:
-                waiter.time = max([self.store.history(obj).latest.lt.time for obj in waiter.objects])
+                waiter.times = {obj: self.store.history(obj).latest.lt.time for obj in waiter.objects}
+                waiter.time = max(waiter.times.values())
                 if not waiter.is_due_a_reply():
                     continue
                 parts = self._reader.answer((item,), None, self.limits.reply_bytes_max, waiter.client, now)

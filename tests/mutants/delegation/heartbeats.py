@@ -9,6 +9,7 @@ from qunfs.protocol.client import holder_timeout
 from qunfs.protocol.client.holder_timeout import HolderTimeout
 from qunfs.protocol.client.lease_exemptions import LeaseWaitBudget
 from qunfs.protocol.client.lease_recall import Recalls
+from qunfs.protocol.client.quorum_rpc import QuorumRpc
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -62,3 +63,9 @@ def no_backoff_after_a_slow_flush() -> None:
 def silent_overtaking() -> None:
     """Nobody hears that a queue was missed."""
     returns(Recalls.overtake, ())
+
+
+@mutant("an outage is not charged", WHERE, f"{TEST}a_pause_of_all_replicas_is_charged_to_no_budget", quick=False)
+def outages_are_charged_to_the_holder() -> None:
+    """A stall of the servers ends write-back for minutes."""
+    replace(QuorumRpc.without_outage, lambda self, began: began)

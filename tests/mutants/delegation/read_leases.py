@@ -7,6 +7,7 @@ from qunfs.protocol.client.read_leases import HeldLeases
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.quorum import ThresholdQuorums
 from qunfs.protocol.model.read_leases import HONOURED_S
+from qunfs.protocol.replica.admission import running_since
 from qunfs.protocol.replica.read_leases import GrantedLeases, _backdated, _Reader
 from qunfs.protocol.replica.replica_rebuild import Learning
 from qunfs.protocol.replica.startup import Beginning
@@ -174,7 +175,7 @@ def leases_outlast_rights() -> None:
 @mutant("a client's delays are limited", COSTS, f"{TESTS}a_hoarder_gets_its_share_of_a_fifth_at_each_replica[9-256]")
 def only_connections_have_budgets() -> None:
     """Many connections stall all writers."""
-    replace(_Reader.allowed_term_s, lambda self, now: HONOURED_S * (self.own.left_s(now) > 0))
+    replace(_Reader.allowed_term_s, lambda self, now: HONOURED_S * (self.owed_s < 0.1))
 
 
 @mutant("the budget covers each term", COSTS, f"{TESTS}a_hoarder_cannot_overdraw_its_burst")
@@ -195,6 +196,41 @@ def short_terms_look_whole() -> None:
 def only_clients_have_budgets() -> None:
     """One far mount uses up the budget of all."""
     replace(_Reader.allowed_term_s, lambda self, now: min(HONOURED_S, self.shared.left_s(now)))
+
+
+@mutant("connections divide one share", COSTS, f"{TESTS}all_readers_together_get_a_tenth_however_often_they_lease[20]")
+def each_connection_has_a_share() -> None:
+    """Far readers add up against a writer."""
+
+    def repay(real, self, now):
+        real(self, now)
+        for reader in self._owing:
+            reader.sharers = 1
+
+    wrap(GrantedLeases._repay, repay)
+
+
+@mutant(
+    "a second delay takes all leases",
+    COSTS,
+    f"{TESTS}a_reader_beside_a_slow_steady_writer_has_leases_on_what_does_not_change",
+    quick=False,
+)
+def old_leases_stay() -> None:
+    """An old listing keeps a reader without terms."""
+    returns(_Reader.holds_too_much, False)
+
+
+@mutant("a single delay takes one", COSTS, f"{TESTS}one_change_now_and_then_leaves_a_far_reader_its_other_leases")
+def each_recall_takes_all() -> None:
+    """A far reader loses its cache at each change."""
+    returns(_Reader.holds_too_much, True)
+
+
+@mutant("a replica's pause is not charged", COSTS, f"{TESTS}a_pause_of_the_replica_is_not_charged_to_readers[tick]")
+def pauses_are_charged_to_readers() -> None:
+    """A stall ends read leases for minutes."""
+    replace(running_since, lambda last, now: last)
 
 
 @mutant("a replica's leases are limited", MEMORY, f"{TESTS}a_replica_recalls_old_leases_to_stay_within_its_limits")

@@ -198,3 +198,18 @@ def refusals_are_waste() -> None:
         real(self, waiters, now, ticket, is_served and ticket > 0)
 
     wrap(ContentionQueue._remove, remove)
+
+
+@_rule("a replica's pause is not charged", "test_a_pause_of_the_replica_costs_no_time_at_the_front")
+def pauses_are_charged_to_the_front() -> None:
+    """A stall costs a client its place."""
+    replace(contention_queue.running_since, lambda last, now: last)
+
+
+@_rule(
+    "each object raises its own tickets",
+    "test_a_place_does_not_depend_on_the_age_of_an_earlier_update_s_other_object[fails]",
+)
+def the_oldest_object_raises_all_tickets() -> None:
+    """One failed rmdir stalls a mount."""
+    wrap(ContentionQueue._after, lambda real, self, _, waiter: max(real(self, obj, waiter) for obj in waiter.objects))

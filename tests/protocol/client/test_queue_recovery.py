@@ -1,5 +1,6 @@
 """Crowds recover from disturbances, in simulated time (docs/internals/protocol.md, "The queue" and "Turns")."""
 
+from dataclasses import replace
 from functools import partial
 from random import Random
 
@@ -9,7 +10,7 @@ from qunfs.protocol.model.messages import AskTurns
 from qunfs.protocol.replica.state_machine import Origin
 from tests.protocol.contention import FOUGHT_FOR, ContentionHarness, Rival, Worker
 from tests.support.harness import appending
-from tests.support.ledgers import SIMULATED
+from tests.support.ledgers import SIMULATED, pack
 
 pytestmark = pytest.mark.full
 
@@ -149,3 +150,31 @@ def test_waits_that_time_out_in_turns_do_not_renew_them(clients):
     turns(site)
     site.run(13)
     assert not site.replicas[0]._taking_turns.contests
+
+
+class _Scripted(Mount):
+    def _next(self):
+        pass
+
+    def do(self, call):
+        """Run an update, and return the seconds that it took."""
+        before, began = self.done, self.site.now
+        self.client.submit_update(call, self.now())
+        self.go_on()
+        self.site.until(lambda: self.done > before, 120)
+        return self.site.now - began
+
+
+@pytest.mark.parametrize("home", ["old", "busy"])
+@pytest.mark.parametrize("fails", [False, True])
+def test_an_old_object_delays_no_update_of_a_busy_one(fails, home):
+    site, old, busy = Site(1, 0.02), 60, 61
+    mount = _Scripted(site, 30, (), 1.0)
+    for _ in range(300):
+        mount.do(appending([old], b"x"))
+    site.add(3, 3, (busy,))
+    site.run(1)
+    both = replace(appending([old, busy], b"x"), home={"old": old, "busy": busy}[home])
+    if fails:
+        both = replace(both, argument=pack((b"no", (0, 0))))
+    assert max(mount.do(call) for call in (appending([busy], b"x"), both, both, appending([busy], b"x"))) < 1

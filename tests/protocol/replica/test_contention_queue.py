@@ -37,8 +37,12 @@ class Site(Harness):
         return self.join(origin, 0, objects, lot, 0)
 
     def after(self, seconds):
-        self.now += seconds
-        return self.calls(self.tick(0))
+        """Let time pass, with ticks as often as a server has them."""
+        ticks, calls = 1 + int(seconds / 0.05), []
+        for _ in range(ticks):
+            self.now += seconds / ticks
+            calls += self.calls(self.tick(0))
+        return calls
 
     def update(self, origin, obj=A, to=range(6)):
         """Send an update, and return the last server's reply to it and the calls that follow."""
@@ -254,6 +258,47 @@ def test_a_joint_waiter_is_ranked_on_each_object_and_cannot_stay_first():
     assert site.join(ONE, 999, (A, B), tickets=(999, 1)) == [(ONE, b"0")]
     site.leave(ONE, (A, B))
     assert site.join(ONE, 0, (A, B), tickets=(0, 0)) == []
+
+
+def test_a_pause_of_the_replica_costs_no_time_at_the_front():
+    site = Site()
+    site.join(ONE, 0)
+    site.join(TWO, 1)
+    site.now += 60
+    assert site.after(0.3) == []
+    assert site.update(ONE)[1] == [(TWO, b"1")]
+
+
+def _with_an_old_object():
+    """Return a site where B has had many updates, the last by ONE from the front, and A has had none."""
+    site = Site()
+    for _ in range(20):
+        site.join(ONE, 0, (B,))
+        site.update(ONE, B)
+    return site
+
+
+@pytest.mark.parametrize("end", ["fails", "leaves", "times out"])
+def test_a_place_does_not_depend_on_the_age_of_an_earlier_update_s_other_object(end):
+    site = _with_an_old_object()
+    assert site.join(ONE, 21, (A, B), tickets=(1, 21)) == [(ONE, b"0")]
+    if end == "fails":
+        site.replica._queue.served(ONE, (A, B), site.now)
+    elif end == "leaves":
+        site.leave(ONE, (A, B))
+    else:
+        site.after(0.51)
+        site.after(1)
+    site.join(TWO, 5)
+    assert site.join(ONE, 1) == [(ONE, b"0")]
+
+
+def test_a_waiter_for_a_busy_and_an_old_object_is_ranked_on_the_busy_one():
+    site = _with_an_old_object()
+    site.join(TWO, 1)
+    site.join(THREE, 3)
+    assert site.join(ONE, 21, (A, B), tickets=(2, 21)) == []
+    assert site.leave(TWO) == [(ONE, b"0")]
 
 
 def test_turns_suspend_the_queue_of_protocol_15():
