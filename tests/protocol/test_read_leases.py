@@ -275,6 +275,18 @@ def test_a_far_mount_loses_its_leases_but_others_with_its_keys_do_not(cluster, r
     assert reader.cached() == 0
 
 
+def test_a_far_mount_that_keeps_leasing_leaves_budget_for_others_with_its_keys(cluster, reader):
+    far = Mount(cluster, 2)
+    far.request_s = far.reply_s = 0.075
+    far.keep_reading()
+    for obj in range(60, 180, 6):
+        far.ask(obj)
+        cluster.writer.write(obj)
+    reader.ask(A)
+    cluster.wait(0.2)
+    assert reader.cached(A) == 0
+
+
 @pytest.mark.parametrize("connections", [1, 256])
 @pytest.mark.parametrize("ack_s", [0.02, 9])
 def test_a_hoarder_gets_its_share_of_a_fifth_at_each_replica(cluster, connections, ack_s):
@@ -312,6 +324,7 @@ def test_readers_that_have_listed_once_cost_a_writer_two_round_trips(count, are_
         cluster.wait(0.1)
     # Readers that hold the same objects are awaited together.
     assert waited_s < 2 * (sum(2 * reader.reply_s for reader in readers) if are_apart else 0.1) + 0.2
+    cluster.wait(waited_s * 6 / 0.075 * are_apart)  # Separate delays exceed the bursts, and must be repaid.
     for reader in readers:
         reader.ask(A)
     assert [reader.cached(A) for reader in readers] == [0] * count

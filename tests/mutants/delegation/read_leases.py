@@ -191,7 +191,9 @@ def short_terms_look_whole() -> None:
 
 
 @mutant(
-    "a connection's delays are limited", COSTS, f"{TESTS}a_far_mount_loses_its_leases_but_others_with_its_keys_do_not"
+    "a connection's delays are limited",
+    COSTS,
+    f"{TESTS}a_far_mount_that_keeps_leasing_leaves_budget_for_others_with_its_keys",
 )
 def only_clients_have_budgets() -> None:
     """One far mount uses up the budget of all."""
