@@ -98,7 +98,7 @@ class HistoryCache:
     def vectors(self, shown: ObjectHistorySet) -> list[bytes]:
         """Return the MAC vector of each history in ``shown``, ordered by group and then by server."""
         vectors: list[bytes] = []
-        held, size = self.of(shown.obj), self._vector_bytes
+        held, size = list(self.of(shown.obj)), self._vector_bytes  # Compiled, a list needs no iterator.
         for history, servers in shown.groups:
             for server in servers_of(servers):
                 for one in held:

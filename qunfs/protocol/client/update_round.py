@@ -12,7 +12,7 @@ from qunfs.protocol.client.history_cache import HistoryCache
 from qunfs.protocol.client.quorum_rpc import SETTLE_MIN_S, MatchingReplies, Phase
 from qunfs.protocol.client.repair_plan import Inline, Prepared
 from qunfs.protocol.client.server_choice import Trust
-from qunfs.protocol.model.authenticator import MAC_BYTES
+from qunfs.protocol.model.authenticator import Columns
 from qunfs.protocol.model.evidence import outvoted
 from qunfs.protocol.model.history import Candidate, Kind, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.messages import QUEUE_UP, Adopt, Shown, Status, UpdateReply, pack_update, pack_update_body
@@ -275,7 +275,7 @@ class UpdateRound(Phase):
 class _RequestRound(UpdateRound):
     """A round that sends a METHOD, BARRIER or COPY.  Each server gets the same body plus the MACs that it can check."""
 
-    __slots__ = ("_body", "_head", "_request", "_vectors")
+    __slots__ = ("_body", "_columns", "_head", "_request")
 
     def __init__(self, context: ClientContext, prepared: Prepared, home: int, everyone: bool) -> None:
         request, candidate, conditioned = prepared.request, prepared.made.candidate, prepared.made.conditioned
@@ -286,11 +286,10 @@ class _RequestRound(UpdateRound):
         self._request = request
         self._body = pack_update_body(request)
         self._head = b""
-        self._vectors: list[bytes] = []
-        for shown in request.views:
-            self._vectors += context.cache.vectors(shown)
-        for shown in request.evidence:
-            self._vectors += context.cache.vectors(shown)
+        vectors: list[bytes] = []
+        for shown in request.views + request.evidence:
+            vectors += context.cache.vectors(shown)
+        self._columns = Columns(vectors)
 
     def shown(self) -> tuple[ObjectHistorySet, ...]:
         return self._request.views + self._request.evidence
@@ -302,8 +301,7 @@ class _RequestRound(UpdateRound):
     def message(self, server: int) -> bytes:
         if not self._head:
             self._head = pack_update(self.number, self._body, b"")
-        at, end = MAC_BYTES * server, MAC_BYTES * (server + 1)
-        return self._head + b"".join([vector[at:end] for vector in self._vectors])
+        return self._head + self._columns.of(server)
 
 
 class _InlineRepairRound(UpdateRound):

@@ -60,6 +60,22 @@ def column(vector: bytes, server: int) -> bytes:
     return vector[server * MAC_BYTES : (server + 1) * MAC_BYTES]
 
 
+class Columns:
+    """Equally long vectors of MACs, from which each server's MACs are cut without making an object for each MAC."""
+
+    __slots__ = ("_macs", "_servers")
+
+    def __init__(self, vectors: list[bytes]) -> None:
+        joined = b"".join(vectors)
+        self._servers: Final = len(vectors[0]) // MAC_BYTES if joined else 1
+        self._macs: Final = memoryview(joined).cast("B", (len(joined) // MAC_BYTES, MAC_BYTES)) if joined else None
+        """A table with one MAC in each row.  A memoryview cannot have a shape without rows."""
+
+    def of(self, server: int) -> bytes:
+        """Return the :func:`column` of each vector for one server, concatenated."""
+        return b"" if self._macs is None else self._macs[server :: self._servers].tobytes()
+
+
 class Authenticator:
     """One server's issuer and verifier of MACs over histories.
 

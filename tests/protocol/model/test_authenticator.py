@@ -1,12 +1,13 @@
 """MACs bind issuer, verifier, object and history (section 3.5, authenticators)."""
 
 from hashlib import blake2b
+from random import Random
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qunfs.protocol.model.authenticator import MAC_BYTES, Authenticator, column
+from qunfs.protocol.model.authenticator import MAC_BYTES, Authenticator, Columns, column
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY
 from qunfs.protocol.model.quorum import servers_of
@@ -121,3 +122,13 @@ def test_other_keys_count_from_when_both_ends_have_them(servers: list[Authentica
     assert not servers[4].valid(2, OBJ, HISTORY, column(old, 4))
     others = servers[3].tags(OBJ, HISTORY).vector
     assert servers[4].valid(3, OBJ, HISTORY, column(others, 4))
+
+
+@pytest.mark.parametrize("n", [1, 2, 6, 26])
+@pytest.mark.parametrize("count", [0, 1, 5, 42])
+def test_columns_are_those_of_each_vector(n: int, count: int) -> None:
+    chance = Random(count)
+    vectors = [chance.randbytes(n * MAC_BYTES) for _ in range(count)]
+    columns = Columns(vectors)
+    for server in range(n):
+        assert columns.of(server) == b"".join(column(vector, server) for vector in vectors)
