@@ -5,6 +5,7 @@ docs/internals/protocol.md, "Private ids".
 """
 
 from hashlib import blake2b
+from struct import Struct
 from typing import Final
 
 NONCE_BYTES: Final = 12
@@ -13,6 +14,12 @@ PRIVATE_RANGES: Final = (1, 7)
 """The values of an id's top four bits, above the hash, that make it a private id."""
 _CLIENT_BYTES: Final = 4
 _HASHES: Final = 1 << HASH_BITS
+_EMPTY_HASH: Final = blake2b(digest_size=8)
+"""An empty hash state, which is faster to copy than to make.  A client tries n nonces for each id, on average."""
+_copy: Final = blake2b.copy
+_update: Final = blake2b.update
+_digest: Final = blake2b.digest
+_unpack_hash: Final = Struct(">Q").unpack
 
 
 def nonce_of(client: int, number: int) -> bytes:
@@ -27,7 +34,10 @@ def owner_of(nonce: bytes) -> int:
 
 def hash_of(nonce: bytes) -> int:
     """Return the 60-bit hash of a nonce, which forms the low bits of its private ids."""
-    return int.from_bytes(blake2b(nonce, digest_size=8).digest(), "big") % _HASHES
+    state = _copy(_EMPTY_HASH)
+    _update(state, nonce)
+    hashed: int = _unpack_hash(_digest(state))[0]
+    return hashed & _HASHES - 1
 
 
 def may_begin(obj: int, nonce: bytes) -> bool:

@@ -1,6 +1,7 @@
 """The rules of docs/internals/protocol.md, "Private ids"."""
 
 from dataclasses import replace
+from hashlib import blake2b
 from random import Random
 
 import pytest
@@ -12,7 +13,7 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, is_directory, is_file, is_valid, new_private_id
 from qunfs.protocol.model.errors import OperationRefused, Removed
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call
-from qunfs.protocol.model.private_ids import may_begin, nonce_of
+from qunfs.protocol.model.private_ids import hash_of, may_begin, nonce_of
 from tests.support.delegation_calls import DIR, MAKING, NONCE, OWN, SERVERS, USER, chmod, create, lookup, stat
 from tests.support.delegation_harness import Actor, DelegationHarness
 from tests.support.replicated_qu import Replicas, ReplicatedQu
@@ -32,6 +33,11 @@ def test_a_private_id_has_its_kind_and_its_quorum(n: int) -> None:
         (file, _), (directory, _) = [new_private_id(1, residue, n, kind, residue) for kind in (False, True)]
         assert (is_file(file), is_directory(directory), is_valid(directory)) == (True, True, True)
         assert file % n == directory % n == residue
+
+
+def test_the_hash_is_the_low_bits_of_the_digest() -> None:
+    for nonce in (b"", *(nonce_of(3, number) for number in range(100))):
+        assert hash_of(nonce) == int.from_bytes(blake2b(nonce, digest_size=8).digest(), "big") % (1 << 60)
 
 
 @pytest.mark.parametrize("theft", THEFTS)
