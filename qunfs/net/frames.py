@@ -6,8 +6,7 @@ from typing import Final
 from qunfs.protocol.model.errors import LocalError, MalformedMessage
 
 HEADER: Final = Struct(">I")
-_HEADER_BYTES: Final = HEADER.size
-_pack_header: Final = HEADER.pack
+_HEADER_BYTES: Final = 4
 _header_at: Final = HEADER.unpack_from
 
 
@@ -15,7 +14,7 @@ def frame_header(payload_bytes: int, frame_bytes_max: int) -> bytes:
     """Return the length header for a payload.  Raises LocalError if the payload is too large for a frame."""
     if payload_bytes > frame_bytes_max:
         raise LocalError(f"a frame of {payload_bytes} bytes exceeds the limit of {frame_bytes_max}")
-    return _pack_header(payload_bytes)
+    return payload_bytes.to_bytes(_HEADER_BYTES, "big")
 
 
 class FrameDecoder:
@@ -48,7 +47,7 @@ class FrameDecoder:
         """
         data: bytes | bytearray = chunk
         if not self._partial and len(chunk) > _HEADER_BYTES:
-            (length,) = _header_at(chunk)
+            length = chunk[0] << 24 | chunk[1] << 16 | chunk[2] << 8 | chunk[3]  # Compiled, this beats ``HEADER``.
             if length == len(chunk) - _HEADER_BYTES and length <= self._frame_bytes_max:
                 return [chunk[_HEADER_BYTES:]]  # Fast path: the chunk is exactly one frame.
         if self._partial:

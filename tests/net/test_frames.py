@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from qunfs.net.frames import FrameDecoder, frame_header
+from qunfs.net.frames import HEADER, FrameDecoder, frame_header
 from qunfs.protocol.model.errors import LocalError, MalformedMessage
 
 FRAME_MAX = 200
@@ -50,3 +50,12 @@ def test_a_length_beyond_the_limit_is_malformed(before: bytes) -> None:
 def test_a_payload_beyond_the_limit_is_not_sent() -> None:
     with pytest.raises(LocalError, match="201 bytes exceeds the limit of 200"):
         frame_header(FRAME_MAX + 1, FRAME_MAX)
+
+
+@pytest.mark.parametrize("length", [1, 255, 256, 0x010203, 0x01020304])
+def test_a_whole_frame_has_the_header_of_the_format(length: int) -> None:
+    payload = bytes(length)
+    assert frame_header(length, length) == HEADER.pack(length)
+    assert FrameDecoder(length).feed_untrusted(HEADER.pack(length) + payload) == [payload]
+    with pytest.raises(MalformedMessage, match="limit"):
+        FrameDecoder(length - 1).feed_untrusted(HEADER.pack(length) + payload)
