@@ -29,14 +29,23 @@ def usual_time(quorums: QuorumSystem, times: Mapping[int, float]) -> float:
     return 0.0 if server is None else times[server]
 
 
+class _Wait:
+    """The end and the length of a wait for a reply.  Compiled, its numbers need no objects, unlike a tuple's."""
+
+    __slots__ = ("ended", "length_s")
+
+    def __init__(self, ended: float, length_s: float) -> None:
+        self.ended, self.length_s = ended, length_s
+
+
 class _Link:
     """The open requests to one server, and its recent waits."""
 
     def __init__(self) -> None:
         self.sent: dict[int, float] = {}
         """Map from request number to send time, oldest first."""
-        self.waits: list[tuple[float, float]] = []
-        """The end and the length of each wait that was longer than all later ones, oldest first."""
+        self.waits: list[_Wait] = []
+        """Each wait that was longer than all later ones, oldest first."""
         self.quiet_from = 0.0
         self.pinged_at = -math.inf
 
@@ -45,11 +54,11 @@ class _Link:
 
     def wait_s(self, since: float, now: float, is_large: bool) -> float:
         longest_s = self.age_s(now) if now < self.quiet_from + _SILENT_S else 0.0
-        for ended, wait_s in self.waits:
-            if ended >= since:
-                return max(longest_s, wait_s)
-            if is_large and ended >= since - _SILENT_S:
-                longest_s = max(longest_s, min(wait_s, _EARLIER_MAX_S))
+        for wait in self.waits:
+            if wait.ended >= since:
+                return max(longest_s, wait.length_s)
+            if is_large and wait.ended >= since - _SILENT_S:
+                longest_s = max(longest_s, min(wait.length_s, _EARLIER_MAX_S))
         return longest_s
 
 
@@ -77,14 +86,19 @@ class InFlight:
             return
         if len(link.sent) == 1:
             link.sent.clear()
-        while number in link.sent:
-            del link.sent[next(iter(link.sent))]
+        else:
+            while number in link.sent:
+                del link.sent[next(iter(link.sent))]
         link.quiet_from = now
-        while link.waits and link.waits[-1][1] <= now - sent_at:
-            link.waits.pop()
-        if len(link.waits) >= _WAITS_KEPT:
-            del link.waits[_WAITS_KEPT // 2]
-        link.waits.append((now, now - sent_at))
+        waits, wait = link.waits, _Wait(now, now - sent_at)
+        if waits and waits[-1].length_s <= wait.length_s:
+            while len(waits) > 1 and waits[-2].length_s <= wait.length_s:
+                waits.pop()
+            waits[-1] = wait
+            return
+        if len(waits) >= _WAITS_KEPT:
+            del waits[_WAITS_KEPT // 2]
+        waits.append(wait)
 
     def closed(self, server: int) -> None:
         """Forget the requests on a connection that has closed."""
