@@ -302,8 +302,8 @@ class QuorumRpc:
         """Return the time at which :meth:`tick` must next be called, or None."""
         soonest = math.inf
         for phase in self._phases.values():
-            soonest = min(soonest, phase.probe_at, phase.resend_at, phase.settle_at)
-        return None if soonest == math.inf else soonest
+            soonest = min(min(soonest, phase.probe_at), min(phase.resend_at, phase.settle_at))  # mypyc inlines pairs.
+        return None if math.isinf(soonest) else soonest
 
     # ---- phases
 
