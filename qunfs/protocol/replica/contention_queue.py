@@ -64,6 +64,21 @@ def _rank(waiter: Waiter[_Origin]) -> tuple[int, int, int, int]:
     return waiter.rank
 
 
+def _is_first(waiter: Waiter[_Origin], rivals: dict[int, list[Waiter[_Origin]]]) -> bool:
+    """Return whether all who are ahead of a waiter also need an object on which it is first.
+
+    They do not count, or two waiters that are first on one object each would let all others pass.
+    """
+    leads = {obj for obj in waiter.objects if rivals[obj][0] is waiter}
+    for obj in waiter.objects:
+        for rival in rivals[obj]:
+            if rival is waiter:
+                break
+            if leads.isdisjoint(rival.objects):
+                return False
+    return True
+
+
 class ContentionQueue(Generic[_Origin]):
     """The waiters at one replica, for all objects in one order, so that there is no deadlock."""
 
@@ -247,16 +262,17 @@ class ContentionQueue(Generic[_Origin]):
 
     def _first_on_each(self, waiters: list[Waiter[_Origin]]) -> list[Waiter[_Origin]]:
         """Return the waiters for several objects that are first on each, by that object's own tickets."""
-        joint = [one for one in waiters if one.tickets]
+        joint = [one for one in waiters if len(one.objects) > 1]
         if not joint:
             return joint
-        rivals: dict[int, list[Waiter[_Origin]]] = {}
+        rivals: dict[int, list[Waiter[_Origin]]] = {obj: [] for one in joint for obj in one.objects}
         for waiter in waiters:
             for obj in waiter.objects:
-                rivals.setdefault(obj, []).append(waiter)
-        needed = {obj for one in joint for obj in one.objects}
-        first = {obj: min(rivals[obj], key=partial(self._rank_on, obj)) for obj in needed}
-        return [one for one in joint if all(first[obj] is one for obj in one.objects)]
+                if obj in rivals:
+                    rivals[obj].append(waiter)
+        for obj, line in rivals.items():
+            line.sort(key=partial(self._rank_on, obj))
+        return [one for one in joint if _is_first(one, rivals)]
 
     def _rank_on(self, obj: int, waiter: Waiter[_Origin]) -> tuple[int, int, int, int]:
         request = waiter.request

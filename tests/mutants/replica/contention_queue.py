@@ -213,3 +213,18 @@ def pauses_are_charged_to_the_front() -> None:
 def the_oldest_object_raises_all_tickets() -> None:
     """One failed rmdir stalls a mount."""
     wrap(ContentionQueue._after, lambda real, self, _, waiter: max(real(self, obj, waiter) for obj in waiter.objects))
+
+
+@_rule(
+    "waiters do not block each other",
+    "test_waiters_that_are_first_on_one_object_each_do_not_let_all_others_pass",
+)
+def waiters_must_lead_every_object() -> None:
+    """Two renames from an old directory into a busy one stall each other."""
+    replace(contention_queue._is_first, lambda waiter, rivals: all(rivals[obj][0] is waiter for obj in waiter.objects))
+
+
+@_rule("other waiters are not passed", "test_being_first_on_one_object_passes_only_those_who_need_it")
+def leading_one_object_will_do() -> None:
+    """A rival goes first by naming an idle object too."""
+    replace(contention_queue._is_first, lambda waiter, rivals: any(rivals[obj][0] is waiter for obj in waiter.objects))

@@ -301,6 +301,30 @@ def test_a_waiter_for_a_busy_and_an_old_object_is_ranked_on_the_busy_one():
     assert site.leave(TWO) == [(ONE, b"0")]
 
 
+def test_waiters_that_are_first_on_one_object_each_do_not_let_all_others_pass():
+    site = _with_an_old_object()
+    site.join(TWO, 1)
+    site.join(THREE, 21, (A, B), tickets=(2, 22))
+    site.join(ONE, 22, (A, B), tickets=(3, 21))
+    site.join(ONE_AGAIN, 4)
+    assert site.leave(TWO) == [(THREE, b"0")]
+
+
+def test_being_first_on_one_object_passes_only_those_who_need_it():
+    site = _with_an_old_object()
+    site.join(TWO, 1)
+    site.join(THREE, 30, (A, B), tickets=(0, 22))
+    site.join(ONE, 21, (A, B), tickets=(2, 21))
+    assert site.replica._queue.fronts[A].origin == THREE
+
+
+def test_a_waiter_with_one_ticket_is_not_held_back_by_its_other_object():
+    """Clients of protocol 15 show no ticket for each object."""
+    site = _with_an_old_object()
+    site.join(TWO, 5)
+    assert site.join(ONE, 1, (A, B)) == [(ONE, b"0")]
+
+
 def test_turns_suspend_the_queue_of_protocol_15():
     site = Site()
     site.replica.limits = replace(site.replica.limits, protocol=QUEUES)
