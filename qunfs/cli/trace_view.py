@@ -21,6 +21,7 @@ from qunfs.cli._time_summary import time_summary
 from qunfs.cli.output import say
 from qunfs.cli.text_layout import columns
 from qunfs.host import mounts
+from qunfs.host.processes import arguments_of
 from qunfs.net.unix_sockets import is_trusted
 from qunfs.protocol.model.errors import LocalError
 
@@ -36,9 +37,9 @@ def run(mountpoint: Path, command: Sequence[str], output: Path | None, *, everyo
     Raise LocalError if the mount does not respond or the output cannot be written.
     """
     with (
+        _opened(output) as out,  # First, or creating it in the mount would count as the command's work.
         _connect(mountpoint, 0 if everyone else os.getpid()) as mount,
         mount.makefile() as events,
-        _opened(output) as out,
     ):
         began, ended = time.monotonic_ns(), Future[int]()
         try:
@@ -71,6 +72,8 @@ def _connect(mountpoint: Path, ancestor: int) -> socket.socket:
                 mount.settimeout(None)
                 return mount
         mount.close()
+        if any(option.startswith("snapshot=") for word in arguments_of(pid) for option in word.split(",")):
+            raise LocalError(f"{mountpoint}: a snapshot mount cannot be traced; time the command instead")
     raise LocalError(
         f"{mountpoint}: its process does not answer; run this as the user who has mounted it, or mount it again"
     )

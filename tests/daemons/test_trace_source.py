@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import socket
 import subprocess
 from collections.abc import Iterator
@@ -9,9 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.cli.trace_view import _connect
+from qunfs.cli import trace_view
+from qunfs.cli.trace_view import _connect, run
 from qunfs.cluster import Cluster
 from qunfs.host import mounts
+from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import mounted, running
 from tests.support.programs import eventually, needs_fuse
 
@@ -35,3 +38,17 @@ def test_every_write_is_counted(made: Cluster, tmp_path: Path, size: int) -> Non
         assert times["causes"]["replicas"] > 0
         counted = eventually(lambda: mounts.records(made)[0].statistics, lambda seen: seen[mounts.REQUESTS] > 20)
         assert counted[mounts.REQUEST_NS] > 0
+
+
+def test_creating_the_output_is_not_traced(made: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(signal, "signal", lambda *_: None)
+    with mounted(made.directory, tmp_path / "m") as mountpoint:
+        assert run(mountpoint, ["true"], mountpoint / "out", everyone=False, only_totals=True) == 0
+        assert "dir.create" not in (mountpoint / "out").read_text()
+
+
+def test_a_snapshot_mount_is_not_taken_for_a_dead_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(mounts, "daemons_of", lambda _: [os.getpid()])
+    monkeypatch.setattr(trace_view, "arguments_of", lambda _: ["mount", "c", "m", "-o", "ro,snapshot=latest"])
+    with pytest.raises(LocalError, match="cannot be traced"):
+        _connect(tmp_path, 0)
