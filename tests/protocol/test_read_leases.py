@@ -342,6 +342,19 @@ def test_a_reader_beside_a_slow_steady_writer_has_leases_on_what_does_not_change
     assert all(hits[20:])
 
 
+@pytest.mark.full
+def test_a_far_reader_that_follows_a_changing_object_has_leases_on_the_others():
+    cluster, hits = Cluster(30), []
+    (reader,) = _far_readers(cluster, 1, lambda _: [B])
+    for _ in range(20):
+        cluster.writer.write(B)
+        for _ in range(4):
+            cluster.wait(0.4)
+            hits.append(reader.cached(A) == 0)
+            reader.ask(A, B)
+    assert sum(hits) > 0.8 * len(hits)
+
+
 def test_one_change_now_and_then_leaves_a_far_reader_its_other_leases():
     cluster, objects = Cluster(30), range(60, 84, 6)
     (reader,) = _far_readers(cluster, 1, lambda _: objects)

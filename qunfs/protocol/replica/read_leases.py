@@ -17,6 +17,7 @@ _Origin = TypeVar("_Origin")
 
 QUIET_S: Final = 1.0
 """How long an object must have been unchanged to be leased.  Leases on a busy one would only be recalled."""
+_QUIET_TIMES_IN_DEBT: Final = 60
 _CHANGES_KEPT: Final = 8192
 _TOTAL_MAX: Final = 1 << 19
 """Maximum number of leases at a replica.  A client may hold no more than remain free."""
@@ -81,6 +82,10 @@ class _Reader(Generic[_Origin]):
         More of them are likely to change, as after a listing.  It can then lease anew what it still uses.
         """
         return self.owed_s * self.sharers > _CONNECTION_BURST_S / 2
+
+    def quiet_times(self) -> int:
+        """Return the factor on an object's quiet time.  In debt, one that keeps changing would cost it its terms."""
+        return _QUIET_TIMES_IN_DEBT if self.owed_s * self.sharers > _CONNECTION_BURST_S / 10 else 1
 
     def allowed_term_s(self, now: float) -> float:
         """Return the length of a new term, which the client's budget must cover in full."""
@@ -163,13 +168,13 @@ class GrantedLeases(Generic[_Origin]):
         if not reader.recalls:
             self._recall(reader, list(islice(reader.objects, min(_BATCH, 1 + len(reader.objects) // 8))), now)
 
-    def _is_quiet(self, obj: int, now: float) -> bool:
+    def _is_quiet(self, obj: int, now: float, times: int) -> bool:
         changed_at = self._changed_at.get(obj)
-        return obj not in self.awaited and (changed_at is None or now >= changed_at + self.quiet_s)
+        return obj not in self.awaited and (changed_at is None or now >= changed_at + times * self.quiet_s)
 
     def _add(self, reader: _Reader[_Origin], obj: int, now: float) -> bool:
         if obj not in reader.objects:
-            if not self._is_quiet(obj, now) or not self._has_room(reader):
+            if not self._is_quiet(obj, now, reader.quiet_times()) or not self._has_room(reader):
                 return False
             reader.objects[obj] = None
             self._holders.setdefault(obj, []).append(reader)

@@ -223,6 +223,17 @@ def old_leases_stay() -> None:
     returns(_Reader.holds_too_much, False)
 
 
+@mutant(
+    "in debt, the quiet time is longer",
+    COSTS,
+    f"{TESTS}a_far_reader_that_follows_a_changing_object_has_leases_on_the_others",
+    quick=False,
+)
+def debtors_lease_what_keeps_changing() -> None:
+    """Following a log keeps a far reader without terms."""
+    returns(_Reader.quiet_times, 1)
+
+
 @mutant("a single delay takes one", COSTS, f"{TESTS}one_change_now_and_then_leaves_a_far_reader_its_other_leases")
 def each_recall_takes_all() -> None:
     """A far reader loses its cache at each change."""
