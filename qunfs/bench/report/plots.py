@@ -138,7 +138,7 @@ def throughput(records: Sequence[Figures]) -> "Figure | None":
 
 def _is_underrated(records: Sequence[Figures]) -> bool:
     """Return whether these are PBFT's runs with separate clients, which cannot fill its batches on few processors."""
-    return records[0]["workload"] == "pbft" and not any(map(is_bundled, records))
+    return any(one["workload"] == "pbft" for one in records) and not any(map(is_bundled, records))
 
 
 def capacity(records: Sequence[Figures]) -> "Figure | None":
