@@ -138,7 +138,7 @@ class FaultInjector:
         if effects:
             yield
             return
-        victims, is_over, began = self.victims(fault), threading.Event(), time.monotonic()
+        victims, is_over, began = self.victims(fault), threading.Event(), self.system.clocks.now()
         before = self._counts(*_SERVED)
 
         def strike() -> None:
@@ -146,7 +146,7 @@ class FaultInjector:
                 served = self._counts(*_SERVED)
                 if all(served[server] > before[server] for server in victims) and not is_over.is_set():
                     self._strike(fault)
-                    effects["struck_after_s"] = significant(time.monotonic() - began)
+                    effects["struck_after_s"] = significant(self.system.clocks.now() - began)
                     return
 
         with ThreadPoolExecutor(1, "fault") as thread:

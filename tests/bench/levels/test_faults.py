@@ -1,0 +1,25 @@
+"""When a fault counts as having struck in time."""
+
+import threading
+from itertools import count
+from unittest.mock import Mock
+
+import pytest
+
+from qunfs.bench.levels.faults import FaultInjector
+
+pytestmark = pytest.mark.quick
+
+
+def test_the_moment_of_a_fault_is_on_the_clock_of_its_run(tmp_path, monkeypatch):
+    system, served, struck = Mock(scratch=tmp_path), count(), threading.Event()
+    system.cluster.quorums, system.clocks.now = Mock(b=0, t=1), lambda: 7.0
+    servers = Mock(dead=set(), ask=lambda: [{"method": next(served)}] * 4)
+    monkeypatch.setattr(FaultInjector, "_strike", lambda *_: struck.set())
+
+    def measure(strike):
+        with strike():
+            assert struck.wait(60)
+        return {"runs": [{"seconds": 0.001, "latency_us": {"max": 1}}]}
+
+    assert FaultInjector(system, servers).trial("dead", measure)["struck_after_s"] == 0
