@@ -117,8 +117,13 @@ def print_levels(documents: Sequence[Figures]) -> None:
         tell("", *(table.brief_legend() or [*table.legend(), "", *conclusions.sentences(table)]))
         tell(*conclusions.warnings(table), *conclusions.in_memory([{"results": table.records.values()}]))
         keys = [(level, fault) for level in table.levels for fault in table.faults(level)]
-        rows = [[key[0].name, table.state(*key), *map(str, table.row(*key))] for key in keys]
-        print_table(["level", "state", *table.headings()], rows)
+        # With these units in the headings, a table with a prediction fits into 80 columns.
+        units = {name: " ms" * (name in ("p99", "stall")) for name in table.headings()}
+        rows = [
+            [key[0].name, table.state(*key), *map(str.removesuffix, map(str, table.row(*key)), units.values())]
+            for key in keys
+        ]
+        print_table(["level", "state", *map("".join, units.items())], rows)
 
 
 def print_warnings(documents: Sequence[Figures]) -> None:
