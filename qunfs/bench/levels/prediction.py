@@ -4,6 +4,7 @@ The job runs again, on new clusters with :mod:`qunfs.bench.clocks`.
 """
 
 import contextlib
+import os
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from statistics import median
@@ -27,27 +28,24 @@ _CORES_MAX: Final = 1.3
 _SETTINGS: Final = ("variant", "durability", "contents", "delay_ms")
 
 
-@contextlib.contextmanager
-def predicting(records: Sequence[Figures]) -> Iterator[Callable[[], Machines]]:
-    """Yield a function that begins a prediction by moving this process to the servers' cores.
+def predict(records: Sequence[Figures], run: Callable[[Machines], None], job: UserCommand | None = None) -> None:
+    """Call ``run`` on the servers' cores, to add the prediction to the measured ``records``.
 
-    A failure does not spoil the measured ``records``.  They get it as the reason for their missing prediction.
+    If that is pointless or fails, they get the reason instead.
     """
-    with contextlib.ExitStack() as stack:
-
-        def begin() -> Machines:
-            try:
-                machines = Machines()
-            except ValueError:
-                raise LocalError("it needs two cores") from None
-            stack.enter_context(on_cores(machines.servers))
-            return machines
-
+    if len(os.sched_getaffinity(0)) < 2:
+        reason = "it needs two cores"
+    elif job and not job.plain_runs:
+        reason = "the command fails in a plain directory"
+    else:
         try:
-            yield begin
-        except LocalError as error:
-            for one in records:
-                one |= {"predicted_share": None, "not_predicted": f"its run failed: {error}"}
+            with on_cores((machines := Machines()).servers):
+                run(machines)
+            return
+        except (LocalError, OSError) as error:
+            reason = f"its run failed: {error}"
+    for one in records:
+        one |= dict.fromkeys(("predicted_ops_per_s", "predicted_share", "predicted_error")) | {"not_predicted": reason}
 
 
 @contextlib.contextmanager
@@ -112,8 +110,6 @@ def _fields(share: Ratio, first_per_s: float, foreign: float, doubt: str) -> Fig
 
 def doubt_about(job: UserCommand, clocked: Figures) -> str:
     """Return why the clocks do not fit a command, judging by its runs in a plain directory, or else ""."""
-    if not job.plain_runs:
-        return "the command fails in a plain directory"
     (plain_s, cpu_s), seconds = map(median, zip(*job.plain_runs, strict=True)), clocked["seconds"]
     if cpu_s > max(_CORES_MAX * plain_s, seconds / 2):
         return "the command keeps several cores busy, and the predicted client has one"

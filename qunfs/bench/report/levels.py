@@ -252,7 +252,7 @@ class FaultLevelTable:
         """Return a row's predicted share and its error, or None if there is none relative to this table's first row."""
         one = self.records.get((level, fault, self.measures[0]), {})
         first = self.records.get((self.levels[0], HEALTHY, self.measures[0]), {})
-        if one.get("predicted_share") is None or first.get("predicted_share") is None:
+        if one.get("predicted_share") is None or not first.get("predicted_ops_per_s"):
             return None
         is_beside = math.isclose(
             one["predicted_ops_per_s"], one["predicted_share"] * first["predicted_ops_per_s"], rel_tol=1e-3

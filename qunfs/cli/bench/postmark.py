@@ -34,6 +34,7 @@ from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
+    from qunfs.bench.clocks import Machines
     from qunfs.bench.harness.targets import BenchmarkTarget
     from qunfs.bench.workloads.postmark.postmark import Progress
 
@@ -258,13 +259,16 @@ def _predict(
     variants = {NOCTO: f"{_options(clusters, timeout)},nocto"} if nocto else {"fuse": _options(clusters, timeout)}
     given = {**given, "attempts": 1, "watch": lambda progress: show(view, progress), "tell": view.progress}
     ours = [one for one in records if one["variant"] in variants]
-    with prediction.predicting(ours) as begin, temporary_directory(clusters.place) as scratch, ExitStack() as stack:
-        clusters = replace(clusters, machines=begin())
-        places = [
-            one for b in faults for one in stack.enter_context(target_options.mounts(clusters, b, variants, view))
-        ]
-        clocked = in_turns(places, scratch, step=lambda what: view.step(f"predicting: {what}"), **given)
-        prediction.add_from_runs(ours, clocked)
+
+    def run(machines: "Machines") -> None:
+        view.done("running PostMark again for the prediction, which --no-prediction leaves out")
+        with temporary_directory(clusters.place) as scratch, ExitStack() as stack:
+            each = (target_options.mounts(replace(clusters, machines=machines), b, variants, view) for b in faults)
+            places = [one for starting in each for one in stack.enter_context(starting)]
+            clocked = in_turns(places, scratch, step=lambda what: view.step(f"predicting: {what}"), **given)
+            prediction.add_from_runs(ours, clocked)
+
+    prediction.predict(ours, run)
 
 
 def _predicted(one: Figures) -> str:

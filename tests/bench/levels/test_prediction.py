@@ -1,8 +1,10 @@
 """How clocked runs become predicted shares, and when they must not."""
 
 import csv
+import errno
 import os
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,6 +12,7 @@ from qunfs.bench.clocks import on_cores
 from qunfs.bench.harness.result_format import document
 from qunfs.bench.levels import prediction
 from qunfs.bench.report import csv_export, level_plot, levels
+from qunfs.protocol.model.errors import LocalError
 from tests.bench.report.comparisons import comparison, measured, table_of
 
 pytestmark = pytest.mark.quick
@@ -44,6 +47,13 @@ def test_an_untrustworthy_cell_is_empty_and_has_a_reason(run):
     assert any(reason in line for line in table.legend())
 
 
+def test_a_withheld_first_row_does_not_hide_the_others():
+    records = predicted(clocked(1, 80, 160, 80))
+    records[0] |= {"predicted_share": None, "not_predicted": "its own time slices were disturbed"}
+    table = table_of(records)
+    assert [table.predicted(level, "healthy") for level in table.levels[:2]] == [None, (0.8, 0.12)]
+
+
 def test_a_prediction_relative_to_another_level_is_not_shown():
     later = [one for one in comparison() if one["workload"] == "postmark" and one["b"]]
     prediction.add_from_runs(later, [clocked(1, 80), clocked(2, 60)])
@@ -60,21 +70,26 @@ def test_a_prediction_relative_to_another_level_is_not_shown():
         ([(1, 2)], 2.5, True),
         ([(1, 0.01)], 2, True),
         ([(5, 5)], 2, True),
-        ([], 2, True),
     ],
-    ids=["files", "computes", "briefly parallel", "several cores", "sleeps", "fixed time", "fails"],
+    ids=["files", "computes", "briefly parallel", "several cores", "sleeps", "fixed time"],
 )
 def test_a_command_that_the_clocks_do_not_fit_is_recognized(plain_runs, seconds, is_doubted):
     job = SimpleNamespace(plain_runs=plain_runs)
     assert bool(prediction.doubt_about(job, {"seconds": seconds, "paused_s": 3})) == is_doubted
 
 
-def test_with_one_core_the_measured_records_survive():
-    records = [{"ops_per_s": 1}]
-    with on_cores({min(os.sched_getaffinity(0))}), prediction.predicting(records) as begin:
-        begin()
-    assert (records[0]["ops_per_s"], records[0]["predicted_share"], bool(records[0]["not_predicted"])) == (
-        1,
-        None,
-        True,
-    )
+def test_no_run_is_made_on_one_core_or_for_a_command_that_fails_in_a_plain_directory():
+    records, runs = [{}, {}], []
+    with on_cores({min(os.sched_getaffinity(0))}):
+        prediction.predict(records[:1], runs.append)
+    prediction.predict(records[1:], runs.append, SimpleNamespace(plain_runs=[]))
+    assert [(one["predicted_share"], bool(one["not_predicted"])) for one in records] == [(None, True)] * 2
+    assert not runs
+
+
+@pytest.mark.parametrize("error", [LocalError("no server"), OSError(errno.ENOSPC, "full")])
+def test_the_measured_records_survive_a_failed_prediction(error):
+    record, cores = {"ops_per_s": 1}, os.sched_getaffinity(0)
+    prediction.predict([record], Mock(side_effect=error))
+    assert (record["ops_per_s"], record["predicted_share"], bool(record["not_predicted"])) == (1, None, True)
+    assert os.sched_getaffinity(0) == cores
