@@ -12,7 +12,7 @@ from qunfs.protocol.client.repair_plan import Inline, NeedObjects, Plan, Ready, 
 from qunfs.protocol.client.update_round import UpdateRound, adopt, send
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.messages import QueryItem, QueryReply
+from qunfs.protocol.model.messages import QueryItem, QueryReply, Status
 from qunfs.protocol.model.operation import Code
 
 _TOGETHER_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max
@@ -110,6 +110,7 @@ class _RepairProgress:
         "_context",
         "_done",
         "_is_alone",
+        "_is_kept_out",
         "_too_late",
         "_until_turn_s",
         "_waited_at",
@@ -134,6 +135,8 @@ class _RepairProgress:
 
         A pause and a read would then let lying servers retract what they have accepted.
         """
+        self._is_kept_out = False
+        """True if, in addition, a server was busy.  Liars can then undo every step until that server takes part."""
         self._done = self._too_late = self.contended = False
 
     def plan(self, need: frozenset[int], aim: frozenset[int], ahead: int) -> Plan:
@@ -144,6 +147,7 @@ class _RepairProgress:
         """Record a request's outcome.  A failure counts as contention, unless the replicas said when to retry."""
         self._done, self._too_late, self.contended = done, phase.too_late and not done, phase.contended
         self._is_alone = done and phase.is_careful
+        self._is_kept_out = self._is_alone and any(reply.status is Status.BUSY for reply, _ in phase.update_replies())
         self._until_turn_s = 0.0 if done else phase.turn()
         if not done and not self._until_turn_s:
             lost(self._context, objects)
@@ -181,7 +185,7 @@ class _RepairProgress:
 
     def may_hurry(self) -> bool:
         """Return whether a client at the front of the queue may skip the pause, which would hold up all the others."""
-        return (self._done or self.contended) and not self._waited_at
+        return (self._done or self.contended) and not (self._waited_at or self._is_kept_out)
 
     def takes_turns(self) -> bool:
         """Return whether the objects are time-sliced among clients, so that each step must first claim the slice."""

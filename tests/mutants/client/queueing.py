@@ -2,11 +2,11 @@
 
 from qunfs.protocol.client import contention, query_attempts, queueing, update_round
 from qunfs.protocol.client.queueing import Place
-from qunfs.protocol.client.repair import repair
+from qunfs.protocol.client.repair import _RepairProgress, repair
 from qunfs.protocol.client.update import _RetryPolicy, _UpdateAttempts
 from qunfs.protocol.client.update_round import UpdateRound
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import replace, returns, wrap
+from tests.mutants.patching import leaves_unchanged, replace, returns, wrap
 
 QUEUE = "docs/internals/protocol.md, the queue"
 CROWD = "tests/protocol/client/test_queueing.py"
@@ -47,6 +47,16 @@ def tickets_are_ignored() -> None:
 def repairs_never_queue() -> None:
     """A client that must repair a busy object is barred until it asks for turns."""
     returns(Place.is_needed, False, inside=repair)
+
+
+@mutant(
+    "a repair pauses for a busy replica",
+    QUEUE,
+    f"{CROWD}::test_a_repair_at_the_front_pauses_while_liars_undo_it_and_a_replica_is_busy",
+)
+def the_front_never_waits_for_a_replica() -> None:
+    """A liar makes the client send barriers without a pause."""
+    leaves_unchanged(_RepairProgress.note_outcome, "_is_kept_out")
 
 
 @mutant("a quorum must call", QUEUE, f"{CROWD}::test_a_crowd_beside_a_replica_that_lies_about_the_queue[early-calls]")

@@ -9,6 +9,7 @@ import pytest
 from qunfs.adversary.adaptive_liars import KINDS
 from qunfs.protocol.client import lease_recall
 from qunfs.protocol.client.queueing import Place, _Call
+from qunfs.protocol.client.repair import _RepairProgress
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.lease import CHECK, LEASE_BYTES
 from qunfs.protocol.model.messages import HEADER, QUEUE_UP, AskTurns, Enqueue, Status, Type, UpdateReply
@@ -292,6 +293,15 @@ def test_a_client_that_keeps_repairing_at_the_front_asks_for_turns():
 
 
 @pytest.mark.pure
+@pytest.mark.parametrize(("last", "hurries"), [(Status.ACCEPTED, True), (Status.FAIL, True), (Status.BUSY, False)])
+def test_a_repair_at_the_front_pauses_while_liars_undo_it_and_a_replica_is_busy(last, hurries):
+    """A quorum then needs a liar, so barriers would follow each other until the replica's front is free."""
+    replies = [(Mock(status=Status.ACCEPTED), 0b110111), (Mock(status=last), 0b001000)]
+    progress = _RepairProgress(Mock())
+    progress.note_outcome(True, Mock(is_careful=True, contended=False, update_replies=lambda: replies), frozenset())
+    assert progress.may_hurry() is hurries
+
+
 def test_races_before_a_repair_at_the_front_are_not_counted_twice():
     site = Crowd().add(1)
     site.run(0.1)
