@@ -303,9 +303,9 @@ def test_a_hoarder_gets_its_share_of_a_fifth_at_each_replica(cluster, connection
     assert 0 < 6 * waited_s / now < 0.2
 
 
-def _far_readers(cluster, count, objects_of):
+def _far_readers(cluster, count, objects_of, are_one_client=False):
     """Return mounts, 20 to 100 ms away, that have leased some objects once and keep reading A."""
-    readers = [Mount(cluster, 4 + number) for number in range(count)]
+    readers = [Mount(cluster, 4 if are_one_client else 4 + number) for number in range(count)]
     for number, reader in enumerate(readers):
         reader.lease(A, *objects_of(number))
         reader.request_s = reader.reply_s = 0.05 - 0.04 * number / count
@@ -378,6 +378,39 @@ def test_all_readers_together_get_a_tenth_however_often_they_lease(cluster, read
         now += 0.5
     lasting = waits[len(waits) // 2 :]
     assert 0 < 6 * sum(lasting) / (sum(lasting) + 0.5 * len(lasting)) < 0.1
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("are_one_client", [False, True])
+def test_readers_that_keep_listing_share_one_burst(are_one_client):
+    cluster, objects, waited_s = Cluster(30), range(60, 1560, 6), 0.0
+    readers = _far_readers(cluster, 16, lambda _: objects[:20], are_one_client)
+    began = cluster.now
+    for place, obj in enumerate(objects):
+        reader = readers[place % len(readers)]
+        reader.client.submit_query([fetching([one]) for one in objects[place : place + 20]], reader.now())
+        reader.go_on()
+        waited_s += cluster.writer.write(obj) - 0.002
+        cluster.wait(0.025)
+    assert 0 < waited_s < 0.1 * (cluster.now - began)
+
+
+@pytest.mark.parametrize(
+    ("debtors", "asker", "is_refused"),
+    [([3, 4, 5], 2, True), ([2, 2, 2], 2, True), ([3, 4], 2, False), ([3] * 9, 2, False), ([3, 4, 5], 6, False)],
+    ids=["three clients", "its own client", "two clients", "one other client", "it has delayed nobody"],
+)
+def test_whose_debts_cost_a_reader_new_leases(cluster, debtors, asker, is_refused):
+    leases, now = granted.GrantedLeases(6, cluster.replicas[0].counters), 0.0
+    for obj, (client, ack_s) in enumerate([(2, 1e-6), *((client, 0.09) for client in debtors)], 1):
+        origin = (client, obj)
+        leases.renew(origin, client, RIGHTS, LeaseRenewal(0, now), now)
+        leases.grant(origin, 1, [(obj, b"")], now)
+        leases.recall([obj], "writer", obj, now)
+        leases.renew(origin, client, RIGHTS, LeaseRenewal(9), now := now + ack_s)
+    leases.renew((asker, 1), asker, RIGHTS, LeaseRenewal(9, now), now)
+    leases.grant((asker, 1), 2, [(99, b"")], now)
+    assert leases.count == (not is_refused)
 
 
 @pytest.mark.parametrize("event", ["tick", "sweep", "renew"])

@@ -34,6 +34,8 @@ All connections together get half of it, unless they are malevolent.
 """
 _CONNECTION_BURST_S: Final = 0.1
 _REPAY_EVERY_S: Final = 0.25
+_LIABLE_S: Final = 60.0
+"""How long a reader that has delayed an update shares one burst with all others that have."""
 _CLIENT_BURST_S: Final = 0.6
 """Just over one term, because a malevolent client can spend the replicas' bursts one after another."""
 
@@ -66,7 +68,7 @@ class _Reader(Generic[_Origin]):
         """Its part of the time for which updates have waited, as far as that is not repaid."""
         self.sharers = 0
         """Divisor of the rate at which it repays, because other connections owe too.  It is 0 without a debt."""
-        self.until = self.made_room_at = -math.inf
+        self.until = self.made_room_at = self.delayed_at = -math.inf
         self.is_closed = False
         self.serial = self.last_query = 0
         self.ended_by = 0
@@ -107,6 +109,8 @@ class GrantedLeases(Generic[_Origin]):
         self._budgets: dict[int, _Budget] = {}
         self._delaying: dict[_Reader[_Origin], None] = {}
         self._owing: dict[_Reader[_Origin], None] = {}
+        self._overdrawn: set[int] = set()
+        """The clients whose readers get no new leases if they have delayed updates lately."""
         self._charged_at = self._repaid_at = 0.0
         self._unknown_until = -math.inf
         self.awaited: set[int] = set()
@@ -148,6 +152,8 @@ class GrantedLeases(Generic[_Origin]):
         """Lease the newest versions that a query has read, as far as they are quiet and there is room."""
         reader = self._readers.get(origin)
         if reader is None or reader.is_closed:
+            return
+        if now < reader.delayed_at + _LIABLE_S and reader.client in self._overdrawn:
             return
         if not self._has_room(reader) and now >= reader.made_room_at + _ROOM_EVERY_S:
             reader.made_room_at = now
@@ -276,15 +282,28 @@ class GrantedLeases(Generic[_Origin]):
     def _charge(self, now: float) -> None:
         """Charge the time since the last call to the readers that updates wait for, and once to each client."""
         since, self._charged_at = running_since(self._charged_at, now), now
-        owing = len(self._owing)
-        if self._delaying and now > since:
+        is_charged = len(self._delaying) > 0 and now > since
+        if is_charged:
             for budget in {reader.shared for reader in self._delaying}:
                 budget.charge(since, now)
             for reader in self._delaying:
                 reader.owed_s += (now - since) / len(self._delaying)
-                self._owing[reader] = None
-        if len(self._owing) > owing or now >= self._repaid_at + _REPAY_EVERY_S:
+                reader.delayed_at, self._owing[reader] = now, None
+        if is_charged or now >= self._repaid_at + _REPAY_EVERY_S:
             self._repay(now)
+            self._overdrawn = self._find_overdrawn()
+
+    def _find_overdrawn(self) -> set[int]:
+        """Return all clients if they owe over one burst together, or else those whose connections do.
+
+        No debt counts for more than half of that, so one or two malevolent readers cannot spend the others' burst.
+        """
+        debts: defaultdict[int, float] = defaultdict(float)
+        for reader in self._owing:
+            debts[reader.client] += min(reader.owed_s, _CONNECTION_BURST_S / 2)
+        if sum([min(owed_s, _CONNECTION_BURST_S / 2) for owed_s in debts.values()]) > _CONNECTION_BURST_S:
+            return set(self._budgets)
+        return {client for client, owed_s in debts.items() if owed_s > _CONNECTION_BURST_S}
 
     def _repay(self, now: float) -> None:
         """Divide the connections' one share among the clients that owe time, and then among their connections."""

@@ -234,6 +234,35 @@ def debtors_lease_what_keeps_changing() -> None:
     returns(_Reader.quiet_times, 1)
 
 
+WHOSE = f"{TESTS}whose_debts_cost_a_reader_new_leases"
+
+
+@mutant("readers share one burst", COSTS, f"{TESTS}readers_that_keep_listing_share_one_burst", quick=False)
+def bursts_add_up() -> None:
+    """Readers that keep listing slow down a bulk change."""
+    returns(GrantedLeases._find_overdrawn, set())
+
+
+@mutant("one client cannot spend the shared burst", COSTS, WHOSE)
+def any_debt_spends_the_shared_burst() -> None:
+    """A malevolent reader keeps the others from getting leases."""
+    replace(
+        GrantedLeases._find_overdrawn,
+        lambda self: set(self._budgets) if sum(reader.owed_s for reader in self._owing) > 0.1 else set(),
+    )
+
+
+@mutant("only those who delay share the burst", COSTS, WHOSE)
+def bystanders_are_liable() -> None:
+    """A reader pays for the delays of others."""
+
+    def grant(real, self, origin, query, versions, now):
+        self._readers[origin].delayed_at = now
+        real(self, origin, query, versions, now)
+
+    wrap(GrantedLeases.grant, grant)
+
+
 @mutant("a single delay takes one", COSTS, f"{TESTS}one_change_now_and_then_leaves_a_far_reader_its_other_leases")
 def each_recall_takes_all() -> None:
     """A far reader loses its cache at each change."""
