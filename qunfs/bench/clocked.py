@@ -40,6 +40,8 @@ from qunfs.net.connection import Connection
 
 _SERVERS_S_MAX: Final = 1.0
 """How long the mount's clock stays stopped for a server that does not handle its input, as when it was just killed."""
+_BLOCKED: Final = 2
+"""The flag of a connection whose server may read no more until the mount has read, so the mount must not wait."""
 _EARLY_S: Final = 5e-6
 """How early a timer may fire, because the clock still stands while it is being set."""
 _TIMER: Final = struct.Struct("@4l")
@@ -70,7 +72,8 @@ class _Socket(socket.socket):
         values = self._values
         values[self._out] = now + values[HOP_S] + (0.0 if self._leads_to_server else values[DELAY_S])
         if self._leads_to_server:
-            self._clocks.flags[self._out % FLAGS] = 1
+            flags, flag = self._clocks.flags, self._out % FLAGS
+            flags[flag] = flags[flag] or 1
         return _send(self, data)
 
 
@@ -111,7 +114,15 @@ class _ServerSocket(_Socket):
 
     def send(self, data: Any, _flags: int = 0, /) -> int:
         self._server.pace()
-        return self._send_at(self._server.advance(), data)
+        flags, flag, sent = self._clocks.flags, self._in % FLAGS, 0
+        try:
+            sent = self._send_at(self._server.advance(), data)
+            return sent
+        finally:
+            if sent < len(data):
+                flags[flag] = _BLOCKED
+            elif flags[flag] == _BLOCKED:
+                flags[flag] = 0
 
     def recv(self, size: int, _flags: int = 0, /) -> bytes:
         self._server.advance(self._values[self._in])
@@ -130,10 +141,10 @@ class _ServerEpoll:
 
     def poll(self, timeout_s: float = -1, most: int = -1) -> list[tuple[int, int]]:
         server = self._server
-        if not timeout_s:
-            return self._real.poll(0, most)
+        if (events := self._real.poll(0, most)) or not timeout_s:  # With input left, the server is not idle.
+            return events
         while server.unhandled:
-            server.clocks.flags[server.unhandled.pop()] = 0
+            server.clocks.flags[server.unhandled.pop()] &= _BLOCKED
         events = self._real.poll(timeout_s, most)
         server.advance(0.0 if events else server.clocks.now())
         return events
