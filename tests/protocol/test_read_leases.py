@@ -402,6 +402,7 @@ def test_readers_that_keep_listing_share_one_burst(are_one_client):
 )
 def test_whose_debts_cost_a_reader_new_leases(cluster, debtors, asker, is_refused):
     leases, now = granted.GrantedLeases(6, cluster.replicas[0].counters), 0.0
+    leases.renew((asker, 1), asker, RIGHTS, LeaseRenewal(0, now), now)
     for obj, (client, ack_s) in enumerate([(2, 1e-6), *((client, 0.09) for client in debtors)], 1):
         origin = (client, obj)
         leases.renew(origin, client, RIGHTS, LeaseRenewal(0, now), now)

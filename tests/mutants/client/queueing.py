@@ -5,8 +5,9 @@ from qunfs.protocol.client.queueing import Place
 from qunfs.protocol.client.repair import _RepairProgress, repair
 from qunfs.protocol.client.update import _RetryPolicy, _UpdateAttempts
 from qunfs.protocol.client.update_round import UpdateRound
+from tests.mutants.client._patches import leaves_unchanged
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import leaves_unchanged, replace, returns, wrap
+from tests.mutants.patching import replace, returns, wrap
 
 QUEUE = "docs/internals/protocol.md, the queue"
 CROWD = "tests/protocol/client/test_queueing.py"
