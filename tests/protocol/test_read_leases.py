@@ -396,22 +396,41 @@ def test_readers_that_keep_listing_share_one_burst(are_one_client):
 
 
 @pytest.mark.parametrize(
-    ("debtors", "asker", "is_refused"),
-    [([3, 4, 5], 2, True), ([2, 2, 2], 2, True), ([3, 4], 2, False), ([3] * 9, 2, False), ([3, 4, 5], 6, False)],
-    ids=["three clients", "its own client", "two clients", "one other client", "it has delayed nobody"],
+    ("debtors", "asker", "changes", "is_refused"),
+    [
+        pytest.param([3, 4, 5], 2, 8, True, id="three clients"),
+        pytest.param([2, 2, 2], 2, 8, True, id="its own client"),
+        pytest.param([3, 4] * 5, 2, 8, False, id="two other clients"),
+        pytest.param([3, 4, 5], 6, 8, False, id="it has delayed nobody"),
+        pytest.param([3, 4, 5], 2, 0, False, id="few changes"),
+    ],
 )
-def test_whose_debts_cost_a_reader_new_leases(cluster, debtors, asker, is_refused):
+def test_whose_debts_cost_a_reader_new_leases(cluster, debtors, asker, changes, is_refused):
     leases, now = granted.GrantedLeases(6, cluster.replicas[0].counters), 0.0
     leases.renew((asker, 1), asker, RIGHTS, LeaseRenewal(0, now), now)
-    for obj, (client, ack_s) in enumerate([(2, 1e-6), *((client, 0.09) for client in debtors)], 1):
+    for obj, (client, ack_s) in enumerate([(2, 0.02), *((client, 0.09) for client in debtors)], 1):
         origin = (client, obj)
         leases.renew(origin, client, RIGHTS, LeaseRenewal(0, now), now)
         leases.grant(origin, 1, [(obj, b"")], now)
         leases.recall([obj], "writer", obj, now)
         leases.renew(origin, client, RIGHTS, LeaseRenewal(9), now := now + ack_s)
+    for obj in range(changes):
+        leases.recall([50 + obj], "writer", obj, now)
     leases.renew((asker, 1), asker, RIGHTS, LeaseRenewal(9, now), now)
     leases.grant((asker, 1), 2, [(99, b"")], now)
     assert leases.count == (not is_refused)
+
+
+def test_a_flood_of_renewals_does_not_recount_the_debts_each_time(cluster):
+    leases = granted.GrantedLeases(6, cluster.replicas[0].counters)
+    leases.renew("reader", 2, RIGHTS, LeaseRenewal(0, 0.0), 0.0)
+    leases.grant("reader", 1, [(A, b"")], 0.0)
+    assert leases.recall([A], "writer", 1, 0.0)
+    recounts = set()
+    for step in range(1000):
+        leases.renew("flood", 3, RIGHTS, LeaseRenewal(0), step * 1e-4)
+        recounts.add(leases._repaid_at)
+    assert len(recounts) < 15
 
 
 @pytest.mark.parametrize("event", ["tick", "sweep", "renew"])

@@ -229,7 +229,7 @@ _UNDER_FAULTS: Final = (
 BESIDE_PBFT: Final = (
     ("", _protocol),
     *((name, field(name, digits=0)) for name in ("b", "clients", "connections")),
-    *(column for column in COLUMNS if column[0] in ("ops/s", "p50 us", "range")),
+    *(column for column in COLUMNS if column[0] in ("ops/s", "p50 us", "range", "")),
     ("batch", field("requests_per_batch", digits=1)),
     ("of PBFT", field("share_of_pbft", digits=2)),
 )

@@ -34,6 +34,10 @@ All connections together get half of it, unless they are malevolent.
 """
 _CONNECTION_BURST_S: Final = 0.1
 _REPAY_EVERY_S: Final = 0.25
+_REPAY_SOONEST_S: Final = 0.01
+_BULK_CHANGES: Final = 8
+_BULK_S: Final = 4.0
+"""A bulk change is under way if the last ``_BULK_CHANGES`` changes all lie within this time."""
 _LIABLE_S: Final = 60.0
 """How long a reader that has delayed an update shares one burst with all others that have."""
 _CLIENT_BURST_S: Final = 0.6
@@ -43,6 +47,11 @@ _CLIENT_BURST_S: Final = 0.6
 def _backdated(sent_at: float, honoured_s: float) -> float:
     """Return the start from which a reader must count a whole term, so that it ends within ``honoured_s``."""
     return sent_at - TERM_S * (1 - honoured_s / HONOURED_S)
+
+
+def _exceed_shared_burst(debts: list[float]) -> bool:
+    """Return whether debts are too high together.  The largest two may be malevolent, and do not count."""
+    return sum(sorted(debts)[:-2]) > _CONNECTION_BURST_S / 2
 
 
 class _Budget:
@@ -106,11 +115,12 @@ class GrantedLeases(Generic[_Origin]):
         self.count = 0
         self._count_of: Counter[int] = Counter()
         self._changed_at: Recent[int, float] = Recent(_CHANGES_KEPT)
+        self._last_changes = deque([-math.inf] * _BULK_CHANGES, _BULK_CHANGES)
         self._budgets: dict[int, _Budget] = {}
         self._delaying: dict[_Reader[_Origin], None] = {}
         self._owing: dict[_Reader[_Origin], None] = {}
         self._overdrawn: set[int] = set()
-        """The clients whose readers get no new leases if they have delayed updates lately."""
+        """The clients whose readers get no new leases during a bulk change, if they have delayed updates lately."""
         self._charged_at = self._repaid_at = 0.0
         self._unknown_until = -math.inf
         self.awaited: set[int] = set()
@@ -153,7 +163,8 @@ class GrantedLeases(Generic[_Origin]):
         reader = self._readers.get(origin)
         if reader is None or reader.is_closed:
             return
-        if now < reader.delayed_at + _LIABLE_S and reader.client in self._overdrawn:
+        is_liable = reader.client in self._overdrawn and now < reader.delayed_at + _LIABLE_S
+        if is_liable and now < self._last_changes[0] + _BULK_S:
             return
         if not self._has_room(reader) and now >= reader.made_room_at + _ROOM_EVERY_S:
             reader.made_room_at = now
@@ -224,6 +235,8 @@ class GrantedLeases(Generic[_Origin]):
         if waits:
             self.awaited.update(waits)
             self._counters["updates_delayed_by_leases"] += 1
+        else:
+            self._last_changes.append(now)
         return waits
 
     def _recall_holders(self, obj: int, origin: _Origin, request: int, now: float) -> None:
@@ -282,28 +295,25 @@ class GrantedLeases(Generic[_Origin]):
     def _charge(self, now: float) -> None:
         """Charge the time since the last call to the readers that updates wait for, and once to each client."""
         since, self._charged_at = running_since(self._charged_at, now), now
-        is_charged = len(self._delaying) > 0 and now > since
+        owing, is_charged = len(self._owing), len(self._delaying) > 0 and now > since
         if is_charged:
             for budget in {reader.shared for reader in self._delaying}:
                 budget.charge(since, now)
             for reader in self._delaying:
                 reader.owed_s += (now - since) / len(self._delaying)
                 reader.delayed_at, self._owing[reader] = now, None
-        if is_charged or now >= self._repaid_at + _REPAY_EVERY_S:
+        if len(self._owing) > owing or now >= self._repaid_at + (_REPAY_SOONEST_S if is_charged else _REPAY_EVERY_S):
             self._repay(now)
             self._overdrawn = self._find_overdrawn()
 
     def _find_overdrawn(self) -> set[int]:
-        """Return all clients if they owe over one burst together, or else those whose connections do.
-
-        No debt counts for more than half of that, so one or two malevolent readers cannot spend the others' burst.
-        """
-        debts: defaultdict[int, float] = defaultdict(float)
+        """Return all clients if they have spent their shared burst, or else those whose connections have."""
+        debts: defaultdict[int, list[float]] = defaultdict(list)
         for reader in self._owing:
-            debts[reader.client] += min(reader.owed_s, _CONNECTION_BURST_S / 2)
-        if sum([min(owed_s, _CONNECTION_BURST_S / 2) for owed_s in debts.values()]) > _CONNECTION_BURST_S:
+            debts[reader.client].append(reader.owed_s)
+        if _exceed_shared_burst([sum(own) for own in debts.values()]):
             return set(self._budgets)
-        return {client for client, owed_s in debts.items() if owed_s > _CONNECTION_BURST_S}
+        return {client for client, own in debts.items() if _exceed_shared_burst(own)}
 
     def _repay(self, now: float) -> None:
         """Divide the connections' one share among the clients that owe time, and then among their connections."""

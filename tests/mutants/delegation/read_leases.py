@@ -8,7 +8,7 @@ from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.quorum import ThresholdQuorums
 from qunfs.protocol.model.read_leases import HONOURED_S
 from qunfs.protocol.replica.admission import running_since
-from qunfs.protocol.replica.read_leases import GrantedLeases, _backdated, _Reader
+from qunfs.protocol.replica.read_leases import GrantedLeases, _backdated, _exceed_shared_burst, _Reader
 from qunfs.protocol.replica.replica_rebuild import Learning
 from qunfs.protocol.replica.startup import Beginning
 from qunfs.protocol.replica.state_machine import Replica
@@ -246,10 +246,7 @@ def bursts_add_up() -> None:
 @mutant("one client cannot spend the shared burst", COSTS, WHOSE)
 def any_debt_spends_the_shared_burst() -> None:
     """A malevolent reader keeps the others from getting leases."""
-    replace(
-        GrantedLeases._find_overdrawn,
-        lambda self: set(self._budgets) if sum(reader.owed_s for reader in self._owing) > 0.1 else set(),
-    )
+    replace(_exceed_shared_burst, lambda debts: sum(debts) > 0.1)
 
 
 @mutant("only those who delay share the burst", COSTS, WHOSE)
@@ -258,6 +255,17 @@ def bystanders_are_liable() -> None:
 
     def grant(real, self, origin, query, versions, now):
         self._readers[origin].delayed_at = now
+        real(self, origin, query, versions, now)
+
+    wrap(GrantedLeases.grant, grant)
+
+
+@mutant("the shared burst applies to bulk changes", COSTS, WHOSE)
+def slow_writers_end_leases_too() -> None:
+    """Readers beside a slow writer get no leases on what does not change."""
+
+    def grant(real, self, origin, query, versions, now):
+        self._last_changes[0] = now
         real(self, origin, query, versions, now)
 
     wrap(GrantedLeases.grant, grant)

@@ -302,6 +302,7 @@ def test_a_repair_at_the_front_pauses_while_liars_undo_it_and_a_replica_is_busy(
     assert progress.may_hurry() is hurries
 
 
+@pytest.mark.pure
 def test_races_before_a_repair_at_the_front_are_not_counted_twice():
     site = Crowd().add(1)
     site.run(0.1)
