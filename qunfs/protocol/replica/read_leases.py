@@ -35,8 +35,8 @@ All connections together get half of it, unless they are malevolent.
 _CONNECTION_BURST_S: Final = 0.1
 _REPAY_EVERY_S: Final = 0.25
 _REPAY_SOONEST_S: Final = 0.01
-_BULK_CHANGES: Final = 8
-_BULK_S: Final = 4.0
+_BULK_CHANGES: Final = 4
+_BULK_S: Final = 2.0
 """A bulk change is under way if the last ``_BULK_CHANGES`` changes all lie within this time."""
 _LIABLE_S: Final = 60.0
 """How long a reader that has delayed an update shares one burst with all others that have."""
@@ -51,7 +51,7 @@ def _backdated(sent_at: float, honoured_s: float) -> float:
 
 def _exceed_shared_burst(debts: list[float]) -> bool:
     """Return whether debts are too high together.  The largest two may be malevolent, and do not count."""
-    return sum(sorted(debts)[:-2]) > _CONNECTION_BURST_S / 2
+    return sum(sorted(debts)[:-2]) > _CONNECTION_BURST_S / 4
 
 
 class _Budget:
