@@ -107,10 +107,10 @@ class _RepairProgress:
     """The state of one repair.  It decides whether the next step pauses, rereads histories or contacts all servers."""
 
     __slots__ = (
+        "_busy_steps",
         "_context",
         "_done",
         "_is_alone",
-        "_is_kept_out",
         "_too_late",
         "_until_turn_s",
         "_waited_at",
@@ -135,8 +135,8 @@ class _RepairProgress:
 
         A pause and a read would then let lying servers retract what they have accepted.
         """
-        self._is_kept_out = False
-        """True if, in addition, a server was busy.  Liars can then undo every step until that server takes part."""
+        self._busy_steps = 0
+        """Steps since the queue's call at which a server was busy.  If it is correct, liars can foil each step."""
         self._done = self._too_late = self.contended = False
 
     def plan(self, need: frozenset[int], aim: frozenset[int], ahead: int) -> Plan:
@@ -147,14 +147,14 @@ class _RepairProgress:
         """Record a request's outcome.  A failure counts as contention, unless the replicas said when to retry."""
         self._done, self._too_late, self.contended = done, phase.too_late and not done, phase.contended
         self._is_alone = done and phase.is_careful
-        self._is_kept_out = self._is_alone and any(reply.status is Status.BUSY for reply, _ in phase.update_replies())
+        self._busy_steps += any(reply.status is Status.BUSY for reply, _ in phase.update_replies())
         self._until_turn_s = 0.0 if done else phase.turn()
         if not done and not self._until_turn_s:
             lost(self._context, objects)
 
     def note_call(self) -> None:
         """Record that the queue has called this client, so that its turn has come if there are any."""
-        self._until_turn_s = 0.0
+        self._until_turn_s, self._busy_steps = 0.0, 0
 
     def forget_outcome(self) -> None:
         """Clear the last outcome, which must affect only the step that follows it."""
@@ -185,7 +185,7 @@ class _RepairProgress:
 
     def may_hurry(self) -> bool:
         """Return whether a client at the front of the queue may skip the pause, which would hold up all the others."""
-        return (self._done or self.contended) and not (self._waited_at or self._is_kept_out)
+        return (self._done or self.contended) and not self._waited_at and self._busy_steps <= _USUAL_STEPS
 
     def takes_turns(self) -> bool:
         """Return whether the objects are time-sliced among clients, so that each step must first claim the slice."""

@@ -53,11 +53,11 @@ def repairs_never_queue() -> None:
 @mutant(
     "a repair pauses for a busy replica",
     QUEUE,
-    f"{CROWD}::test_a_repair_at_the_front_pauses_while_liars_undo_it_and_a_replica_is_busy",
+    f"{CROWD}::test_a_repair_at_the_front_pauses_while_a_replica_stays_busy",
 )
 def the_front_never_waits_for_a_replica() -> None:
     """A liar makes the client send barriers without a pause."""
-    leaves_unchanged(_RepairProgress.note_outcome, "_is_kept_out")
+    leaves_unchanged(_RepairProgress.note_outcome, "_busy_steps")
 
 
 @mutant("a quorum must call", QUEUE, f"{CROWD}::test_a_crowd_beside_a_replica_that_lies_about_the_queue[early-calls]")

@@ -293,13 +293,15 @@ def test_a_client_that_keeps_repairing_at_the_front_asks_for_turns():
 
 
 @pytest.mark.pure
-@pytest.mark.parametrize(("last", "hurries"), [(Status.ACCEPTED, True), (Status.FAIL, True), (Status.BUSY, False)])
-def test_a_repair_at_the_front_pauses_while_liars_undo_it_and_a_replica_is_busy(last, hurries):
-    """A quorum then needs a liar, so barriers would follow each other until the replica's front is free."""
+@pytest.mark.parametrize("done", [False, True])
+@pytest.mark.parametrize(("last", "hurried"), [(Status.ACCEPTED, 9), (Status.FAIL, 9), (Status.BUSY, 2)])
+def test_a_repair_at_the_front_pauses_while_a_replica_stays_busy(last, hurried, done):
+    """A quorum then needs a liar, so barriers would follow each other until the replica is free."""
     replies = [(Mock(status=Status.ACCEPTED), 0b110111), (Mock(status=last), 0b001000)]
-    progress = _RepairProgress(Mock())
-    progress.note_outcome(True, Mock(is_careful=True, contended=False, update_replies=lambda: replies), frozenset())
-    assert progress.may_hurry() is hurries
+    progress, phase = _RepairProgress(Mock()), Mock(contended=not done, update_replies=lambda: replies)
+    for step in range(9):
+        progress.note_outcome(done, phase, frozenset())
+        assert progress.may_hurry() is (step < hurried)
 
 
 @pytest.mark.pure
