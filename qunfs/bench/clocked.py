@@ -85,6 +85,13 @@ class _Server:
         self.unhandled: set[int] = set()
         """The flags of the connections that this server has read since it was last idle."""
 
+    def leave_client_core(self) -> None:
+        """Move all threads to the other cores.  A server may start on any, which is faster."""
+        cores = os.sched_getaffinity(0) - {int(self.clocks.values[CLIENT_CORE])}
+        for thread in os.listdir("/proc/self/task") if cores else ():
+            with contextlib.suppress(ProcessLookupError):
+                os.sched_setaffinity(int(thread), cores)
+
     def advance(self, at_least: float = 0.0) -> float:
         """Add the processor time since the last call, and return the time."""
         before, self._used_s = self._used_s, time.process_time()
@@ -135,6 +142,7 @@ class _ServerEpoll:
 
     def __init__(self, server: _Server) -> None:
         self._server, self._real = server, _epoll()
+        server.leave_client_core()
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._real, name)
@@ -300,6 +308,7 @@ def _install_in_mount(clocks: SharedClocks) -> Callable[[Any, socket.socket, boo
     from qunfs.driver import base
 
     os.sched_setaffinity(0, {int(clocks.values[CLIENT_CORE])})
+    clocks.flags[:FLAGS] = bytes(FLAGS)  # Processes that have ended may have left some.
     if clocks.values[IS_PACED]:
         return lambda _owner, sock, _: _Socket(sock, clocks, True)
     polls, real = dict[int, _MountEpoll](), vars(base)["Reactor"]

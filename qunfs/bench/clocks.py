@@ -79,7 +79,7 @@ class Machines:
         self._made: dict[tuple[float, float, bool], SharedClocks] = {}
 
     def clocks(self, delay_ms: float = 0, slowdown: float = 1, *, is_paced: bool = False) -> SharedClocks:
-        """Return the clocks for a cluster, which must be started on the cores ``servers``.
+        """Return the clocks for a cluster, which must not be started on the client's core alone.
 
         Its servers seem ``slowdown`` times slower.  If they are *paced*, they really are, and no clock stops.
         Clusters share their clocks, so that an idle mount does not hold up another's job while it waits for servers.

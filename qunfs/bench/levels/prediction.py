@@ -29,7 +29,7 @@ _SETTINGS: Final = ("variant", "durability", "contents", "delay_ms")
 
 
 def predict(records: Sequence[Figures], run: Callable[[Machines], None], job: UserCommand | None = None) -> None:
-    """Call ``run`` on the servers' cores, to add the prediction to the measured ``records``.
+    """Call ``run`` to add the prediction to the measured ``records``.
 
     If that is pointless or fails, they get the reason instead.
     """
@@ -39,7 +39,9 @@ def predict(records: Sequence[Figures], run: Callable[[Machines], None], job: Us
         reason = "the command fails in a plain directory"
     else:
         try:
-            with on_cores((machines := Machines()).servers):
+            # Servers start only between a command's runs, so they may use the client's core for that.
+            machines = Machines()
+            with on_cores(machines.servers | {machines.client} if job else machines.servers):
                 run(machines)
             return
         except (LocalError, OSError) as error:
