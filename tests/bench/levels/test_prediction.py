@@ -13,7 +13,7 @@ from qunfs.bench.harness.result_format import document
 from qunfs.bench.levels import prediction
 from qunfs.bench.report import csv_export, level_plot, levels
 from qunfs.protocol.model.errors import LocalError
-from tests.bench.report.comparisons import comparison, measured, table_of
+from tests.support.comparisons import comparison, measured, table_of
 
 pytestmark = pytest.mark.quick
 

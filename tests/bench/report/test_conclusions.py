@@ -14,8 +14,8 @@ from qunfs.bench.report.markdown import markdown
 from qunfs.bench.workloads.attack.attacking import joined
 from qunfs.bench.workloads.postmark import postmark_trace
 from qunfs.protocol.model.errors import LocalError
-from tests.bench.report.comparisons import both_views, comparison, fault_turns, measured, table_of
 from tests.support.bench_results import record
+from tests.support.comparisons import both_views, comparison, fault_turns, measured, table_of
 
 pytestmark = pytest.mark.full
 

@@ -9,9 +9,9 @@ from qunfs.bench.harness.result_format import document, save
 from qunfs.bench.harness.targets import set_level_shares
 from qunfs.bench.report import csv_export, html_page
 from qunfs.bench.report.markdown import markdown
-from tests.bench.report.comparisons import comparison, measured
 from tests.support.bench_results import record
 from tests.support.commands import here
+from tests.support.comparisons import comparison, measured
 
 
 def parsed(text, *names):

@@ -20,8 +20,8 @@ from qunfs.bench.report.html_page import page
 from qunfs.bench.workloads.postmark import postmark_trace, transaction_latency
 from qunfs.cli.bench import report
 from qunfs.protocol.model.errors import LocalError
-from tests.bench.report.comparisons import both_views, comparison, measured, table_of
 from tests.support.bench_results import record
+from tests.support.comparisons import both_views, comparison, measured, table_of
 
 pytestmark = pytest.mark.full
 

@@ -8,7 +8,7 @@ from qunfs.bench.harness.result_format import document
 from qunfs.cli import output
 from qunfs.cli.bench.output import print_table
 from qunfs.cli.bench.report import print_levels
-from tests.bench.report.comparisons import comparison
+from tests.support.comparisons import comparison
 
 
 @pytest.mark.parametrize("width", [60, 80, 132])
