@@ -154,6 +154,9 @@ class _PutOff:
     def meets_tombstone(self) -> bool:
         return False
 
+    def update_replies(self) -> list[Any]:
+        return []
+
 
 @pytest.mark.pure
 @pytest.mark.parametrize("then", [NeedObjects(frozenset((A, 61)), (A, 61)), Stuck()], ids=["siblings", "stuck"])

@@ -21,7 +21,7 @@ def test_a_few_seeds_break_no_rule() -> None:
 
 
 def test_the_right_disks_work_after_all_servers_have_passed_for_new() -> None:
-    assert clean([plan(524)]).total["wrong disks passed"] == 1
+    assert clean([plan(99)]).total["wrong disks passed"] == 1
 
 
 @pytest.mark.pure

@@ -124,8 +124,10 @@ def _command_line(pid: str) -> bytes:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-def test_the_first_signal_interrupts_and_the_next_is_ignored(number: signal.Signals) -> None:
+def test_the_first_signal_interrupts_and_the_next_is_ignored(number: signal.Signals, request) -> None:
     assert threading.current_thread() is threading.main_thread()
+    inherited = signal.signal(number, signal.default_int_handler)  # The tests may run under nohup.
+    request.addfinalizer(lambda: signal.signal(number, inherited))
     before = signal.getsignal(number)
 
     def twice() -> None:
