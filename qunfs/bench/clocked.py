@@ -315,7 +315,12 @@ def _install_in_mount(clocks: SharedClocks) -> Callable[[Any, socket.socket, boo
 
     def reactor(*arguments: Any) -> Any:
         made: list[_MountEpoll] = []
-        vars(select)["epoll"] = lambda: made.append(_MountEpoll(clocks)) or made[-1]  # type: ignore[func-returns-value]
+
+        def epoll() -> _MountEpoll:
+            made.append(_MountEpoll(clocks))
+            return made[-1]
+
+        vars(select)["epoll"] = epoll
         try:
             return real(*arguments)
         finally:

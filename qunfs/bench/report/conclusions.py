@@ -60,9 +60,8 @@ def in_memory(documents: Sequence[Figures]) -> list[str]:
     records = [one for made in documents for one in (*made.get("levels", ()), *made["results"])]
     kinds = sorted({str(one["file_system"]) for one in records if one.get("in_memory") and one["b"] is not None})
     remedy = "Put them on a disk, as with --in."
-    return [f"The servers kept their data in memory ({', '.join(kinds)}), where fsync does nothing. {remedy}"] * any(
-        kinds
-    )
+    warning = f"The servers kept their data in memory ({', '.join(kinds)}), where fsync does nothing. {remedy}"
+    return [warning] if kinds else []
 
 
 def is_nearly_idle(one: Figures) -> bool:
