@@ -177,7 +177,7 @@ def test_without_matplotlib_there_are_tables_and_a_way_to_the_plots(place, tmp_p
         assert "b=0, t=1" in shown.out
         assert ("<table class='levels'" in text, "<img" in text) == (True, False)
         for view in (shown.err, text):
-            assert "qunfs[bench]" in view
+            assert sys.prefix in view
             assert "then run qunfs bench report" in view
 
     monkeypatch.setitem(sys.modules, "matplotlib", None)
