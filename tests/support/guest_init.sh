@@ -23,10 +23,13 @@ ip address add dev eth0 10.0.2.15/24
 exec 3<>/dev/ttyS1
 stty raw -echo 115200 <&3
 echo ready >&3
-turn=0
-while read -r line <&3; do
-    script=/run/script$((turn += 1))  # new files each time: what runs in the background keeps the old ones
-    echo "$line" | base64 -d >$script
-    dash -e $script </dev/null >$script.out 2>&1 3>&-
-    echo "$? $(base64 -w 0 $script.out)" >&3
-done
+# This process inherits all orphans, and `read` forgets what it has read when one ends.  A subshell inherits none.
+(
+    turn=0
+    while read -r line <&3; do
+        script=/run/script$((turn += 1))  # new files each time: what runs in the background keeps the old ones
+        echo "$line" | base64 -d >$script
+        dash -e $script </dev/null >$script.out 2>&1 3>&-
+        echo "$? $(base64 -w 0 $script.out)" >&3
+    done
+)
