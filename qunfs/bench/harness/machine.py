@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import qunfs
 from qunfs import native
+from qunfs.host.proc_files import may_trace
 
 _LIBRARIES: Final = ("cryptography", "lmdb", "msgpack", "mypy", "pyfuse3", "trio")
 
@@ -24,6 +25,7 @@ def machine() -> dict[str, Any]:
         "kernel": platform.release(),
         "virtual": "hypervisor" in _row("/proc/cpuinfo", "flags").split(),
         "idle_poll_ns": _text("/sys/module/haltpoll/parameters/guest_halt_poll_ns"),
+        "may_trace": may_trace(),
     }
 
 

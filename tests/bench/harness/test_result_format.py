@@ -5,6 +5,7 @@ import pytest
 
 from qunfs.bench.harness import result_format
 from qunfs.bench.harness.result_format import CONFIGURATION, MEASURED
+from qunfs.host import proc_files
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -41,6 +42,16 @@ def test_one_result_shows_at_the_top_of_a_document_too() -> None:
     assert "ops_per_s" not in two
     assert len(two["results"]) == 2
     assert json.loads(result_format.as_text(two)) == two
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(("scope", "may_trace"), [("0", True), ("3", False)])
+def test_a_document_says_whether_yama_slows_mounts(scope, may_trace, tmp_path, monkeypatch) -> None:
+    (tmp_path / "yama").mkdir()
+    (tmp_path / "yama/ptrace_scope").write_text(scope)
+    monkeypatch.setattr(proc_files, "_SETTINGS", str(tmp_path))
+    monkeypatch.setattr(proc_files, "_may_have_yama", lambda: True)
+    assert result_format.document("counter", [record(run())])["machine"]["may_trace"] is may_trace
 
 
 @pytest.mark.parametrize(
