@@ -18,12 +18,12 @@ class GuardedStore:
     """
 
     def __init__(self, store: StoreView, beginning: Beginning) -> None:
-        self._store, self._beginning = store, beginning
+        self._store, self._startup = store, beginning
 
     def _check(self, obj: int) -> None:
         """Raise ObjectDamaged if the object has not been rebuilt, and have it rebuilt ahead of the others."""
-        if not self._beginning.knows(obj):
-            self._beginning.want(obj)
+        if not self._startup.knows(obj):
+            self._startup.want(obj)
             raise ObjectDamaged(obj)
 
     def history(self, obj: int) -> ReplicaHistory:

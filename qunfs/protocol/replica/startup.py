@@ -195,13 +195,12 @@ class Beginning:
         """Resend requests to the peers that have not replied, and advance to the next stage if possible."""
         self._now = now
         if self.stage is Stage.ASKING:
-            self._ask(
-                Begin(*self._incarnation, settled=False), 0, now
-            )  # Replies change when the peers get other disks.
+            # Replies change when the peers get other disks.
+            self._ask(Begin(*self._incarnation, settled=False), 0, now)
             self._check_for_loss(wall_ns)
         if self.stage is Stage.ANNOUNCING:
-            if self._is_life_rejected(wall_ns):
-                self._begin_life(wall_ns)
+            if self._is_incarnation_rejected(wall_ns):
+                self._begin_incarnation(wall_ns)
             self._ask(Begin(*self._incarnation, settled=True), self._noted(), now)
             self._judge_noted()
         if self.stage is Stage.LEARNING:
@@ -256,7 +255,7 @@ class Beginning:
         self.learning.forget(server)
         self._see_noted()
 
-    def _is_life_rejected(self, wall_ns: int) -> bool:
+    def _is_incarnation_rejected(self, wall_ns: int) -> bool:
         """Return whether the peers will never accept this incarnation, so that a new one must be begun.
 
         That happens if its number is not recent, because the clock was wrong or no peer was up when it began.
@@ -343,7 +342,7 @@ class Beginning:
         if self._on_loss is not None:
             self._on_loss()
         self.learning.learnt_to = 0
-        self._begin_life(wall_ns)
+        self._begin_incarnation(wall_ns)
 
     def _said(self, teller: int) -> Life:
         """Return this server's incarnation and start as reported by the peer ``teller``."""
@@ -373,7 +372,7 @@ class Beginning:
         # Keep only the start number's count.  Its lower half, a tag, may come from a Byzantine peer.
         return Life(latest.number, count_of(latest.start) << MARK_BITS)
 
-    def _begin_life(self, wall_ns: int) -> None:
+    def _begin_incarnation(self, wall_ns: int) -> None:
         """Begin an incarnation later than any that is known for this server."""
         known = max(self._latest_known(self._server).number, self._incarnations.numbers()[self._server])
         self._announce(life_after(known, wall_ns))

@@ -345,7 +345,7 @@ class Replica:
                 outcome = self._adopt(origin, message, payload, now, wall_ns)
                 reply = None if outcome is None else outcome.pack(number)
             elif isinstance(message, Recall):
-                reply = self._recall(origin, message, wall_ns).pack(number)
+                reply = self._answer_histories(origin, message, wall_ns).pack(number)
             elif isinstance(message, UpdatePauseRequest):
                 return self._hold(origin, number, message, now, wall_ns)
             elif isinstance(message, Sync) and may_list(self._rights_of(origin)):
@@ -1035,7 +1035,7 @@ class Replica:
         self.counters["sync_chunks_served"] += 1
         return answer_sync(self.store, question, self.limits).pack(number)
 
-    def _recall(self, origin: Origin, question: Recall, wall_ns: int) -> RecallReply:
+    def _answer_histories(self, origin: Origin, question: Recall, wall_ns: int) -> RecallReply:
         if not origin.is_server and not question.objects:
             raise MalformedMessage("a client sent a request that only servers may send")
         lacking = () if self._unfinished_startup is None else self._unfinished_startup.lacking(question.objects)
