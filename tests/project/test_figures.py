@@ -160,13 +160,15 @@ def test_the_figures_name_their_commit_or_else_their_version(tmp_path, commit, n
     assert re.findall(r"0123abcd|7\.7\.7", (top / "README.md").read_text()) == [named]
 
 
-def test_a_table_of_the_manual_has_its_command(tmp_path):
+@pytest.mark.parametrize(("unix", "shown"), [(1, "`run-nfs`"), (0, "`QUNFS_TCP=1 run-nfs`")], ids=["unix", "tcp"])
+def test_a_table_of_the_manual_has_its_command(tmp_path, unix, shown):
     top = checkout(tmp_path / "top", "nfs")
     manual = Path(shutil.copy(top / "README.md", top / "docs/reference/paper.md"))
     calls = [{"operation": name, "latency_us": {"mean": 3 * us}} for name, us in NFS_US.items()]
-    save(document("nfs", [record("nfs", parts=calls)]) | {"command": "run-nfs"}, tmp_path / "nfs.json")
+    made = document("nfs", [record("nfs", parts=calls, unix_connections=unix)])
+    save(made | {"command": "run-nfs"}, tmp_path / "nfs.json")
     assert build_figures(tmp_path, "--root", top).returncode == 0
-    assert ["run-nfs" in page.read_text() for page in (manual, top / "README.md")] == [True, False]
+    assert [shown in page.read_text() for page in (manual, top / "README.md")] == [True, False]
     assert re.findall(r"(\S+) times (\w+)", manual.read_text()) == [("3.0", "slower")] * len(NFS_US)
 
 
@@ -187,6 +189,7 @@ def test_each_machine_is_named_once_and_the_large_cluster_outlasts_a_new_run(tmp
 def test_postmark_is_shown_measured_predicted_and_beside_the_paper(tmp_path, disturbed):
     def one(b, rate, share, error):
         fields = {"predicted_share": share, "predicted_error": error, "disturbed": disturbed}
+        fields["predicted_ops_per_s"] = share and 300 * share
         return record("postmark", b, rate, files=1, transactions=10, **fields)
 
     runs = [one(0, 400, 1, 0), one(1, 200, 0.8, 0.12), one(2, 100, 0.6, 0.09), one(5, 40, None, None)]
@@ -194,7 +197,7 @@ def test_postmark_is_shown_measured_predicted_and_beside_the_paper(tmp_path, dis
     top = checkout(tmp_path / "top", "postmark", "postmark-plot")
     assert build_figures(tmp_path, "--root", top).returncode == 0
     page = (top / "README.md").read_text()
-    assert f"| 25% (100/s) | 60% ± 9 | 79% ({POSTMARK_PER_S[2]}/s) |" in page
+    assert f"| 25% (100/s) | 60% ± 9 (180/s) | 79% ({POSTMARK_PER_S[2]}/s) |" in page
     assert f"| 10% (40/s) | - | 59% ({POSTMARK_PER_S[5]}/s) |" in page
     assert re.findall(r"(\d+)% of", page) == ["60", "75"]
     assert ("Other programs" in page) == ("disturbed" in (top / "docs/figures/postmark.svg").read_text()) == disturbed
@@ -344,3 +347,5 @@ def test_a_run_beside_glusterfs_leaves_only_its_results(tmp_path):
     page = (top / "README.md").read_text()
     assert (page.count("| GlusterFS, three copies"), page.count("| MooseFS, three copies")) == (2, 2)
     assert "| qunfs, replicated contents, no fsync" in page
+    results = json.loads((tmp_path / "out/work.json").read_text())["results"]
+    assert {one["unix_connections"] for one in results if one["b"] is not None} == {0}

@@ -301,7 +301,7 @@ class FaultLevelTable:
     def legend(self) -> list[str]:
         """Return the lines that explain the columns and how reliable their values are."""
         first = self.levels[0]
-        baseline = f"Shares are relative to {first.name}, healthy. " if HEALTHY in self.faults(first) else ""
+        baseline = f"Percentages are relative to {first.name}, healthy. " if HEALTHY in self.faults(first) else ""
         return [f"{baseline}{self.conditions}.", *self._meanings(), *self._reliability()]
 
     def brief_legend(self) -> list[str] | None:
@@ -370,7 +370,7 @@ class FaultLevelTable:
     def _spread_of_turns(self) -> list[str]:
         shares = [ratio_of(values, self.turns[self.levels[0], name]) for (_, name), values in self.turns.items()]
         shares += [ratio_of(values, [1] * len(values)) for values in self.fault_turns.values()]
-        what = "Shares are medians over at least" if self.fault_turns else "Healthy figures are medians over"
+        what = "Percentages are medians over at least" if self.fault_turns else "Healthy figures are medians over"
         lines = [f"{what} {min(one.rounds for one in shares)} rounds of time slices."]
         if len(self.levels) > 1 or self.fault_turns:
             lines[0] += f" They varied by up to {max(one.strays for one in shares):.0%} during the run."
