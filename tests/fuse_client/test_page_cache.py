@@ -563,6 +563,38 @@ async def test_a_full_request_behind_a_commit_is_accepted_once_the_last_call_is_
     await append(logs[1])
 
 
+async def test_an_overwrite_that_runs_past_the_end_continues_no_earlier_append(mount, thread, told, monkeypatch):
+    """With RWF_NOAPPEND, the request that begins at the end of the file looks like a later part of an append."""
+
+    async def write(offset, data, part):
+        return await pages.write(log, Write(1, 1, 0, 0, offset, data, os.O_RDWR | os.O_APPEND, False, part=part), False)
+
+    one = mount()
+    monkeypatch.setattr(to_kernel, "send_until_blocked", to_kernel.send)
+    obj, _, pages = await reader_of(one)
+    log = await one.open(obj, os.O_RDWR | os.O_APPEND)
+    await write(3, b"log", 1)
+    await one.io.contents.commit(log.file, whole=False)
+    assert [await write(2, b"first", 1), await write(7, b"second", 2)] == [5, 6]
+    assert await pages.read(log, 0, 4096, direct=True) == b"olfirstsecond"
+
+
+@pytest.mark.parametrize("overlapping", ["mapped", "async overwrite", "async append"])
+async def test_an_overwrite_that_can_overlap_an_append_does_not_hide_its_cut(mount, thread, overlapping):
+    one = mount()
+    one.kernel.orders_writes = False
+    obj, _, pages = await reader_of(one)
+    log, other = await one.open(obj, APPEND), await one.open(obj, os.O_RDWR)
+    if overlapping == "async append":  # The kernel does not wait for a write below the size that it has.
+        one.kernel.size_of(obj).most = 4 * FULL_BYTES
+    await pages.write(log, append_of(3, bytes(FULL_BYTES)), True)
+    await one.io.contents.commit(log.file, whole=False)
+    flags = os.O_RDWR | os.O_DIRECT * (overlapping == "async overwrite")
+    await pages.write(other, Write(1, 2, 0, 0, 0, b"O", flags, overlapping == "mapped"), False)
+    with pytest.raises(BlockingIOError):
+        await pages.write(log, append_of(3 + FULL_BYTES, b"rest"), True)
+
+
 @pytest.mark.parametrize("is_seen", [False, True])
 async def test_a_long_call_whose_end_would_not_show_is_ended(autojump_clock, mount, monkeypatch, thread, is_seen):
     one, thread.count = mount(), b"1" * is_seen
