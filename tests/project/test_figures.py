@@ -81,7 +81,10 @@ def test_no_figure_is_written_by_hand(page):
 def test_each_attack_has_its_row_and_figures_without_results_go(tmp_path):
     def beside(variant, attackers, share, seconds):
         same = {"variant": variant, "attackers": attackers, "goodput_share": share, "seconds": seconds}
-        return [record("attack", work=work, **same) for work in CorrectClientWorkload]
+        return [
+            record("attack", work=work, latency_us={"max": 1000 * seconds * number}, **same)
+            for number, work in enumerate(CorrectClientWorkload, 1)
+        ]
 
     runs = [*beside("none", 0, 1, 4), *beside("barriers", 1, 0.7, 8), *beside("fickle", 1, 0.9, 8)]
     save(document("attack", runs), tmp_path / "attack.json")
@@ -90,11 +93,12 @@ def test_each_attack_has_its_row_and_figures_without_results_go(tmp_path):
     ended = build_figures(tmp_path, "--root", top)
     assert (ended.returncode, "there is no room.json" in ended.stderr) == (0, True)
     page = (top / "README.md").read_text()
-    assert re.findall(r"\| `(\S+)`, by 1 (\w+) \| (\d+) \| (\S+) ", page) == [
-        ("barriers", "client", "8", "0.70"),
-        ("hoarded-leases", "client", "60", "0.046"),
-        ("fickle", "server", "8", "0.90"),
+    assert re.findall(r"\| `(\S+)`, by 1 (\w+) \| (\d+) \| (\S+) .* (\d+) \|", page) == [
+        ("barriers", "client", "8", "0.70", "32"),
+        ("hoarded-leases", "client", "60", "0.046", "240"),
+        ("fickle", "server", "8", "0.90", "32"),
     ]
+    assert re.findall(r"(\d+) ms", page) == ["16"]
     assert "\nold\n" not in page
 
 
@@ -217,8 +221,9 @@ def test_the_comparison_with_pbft_states_losses_and_wins_and_has_its_plot(tmp_pa
 
 
 def test_attacks_are_marked_when_the_run_without_attackers_was_disturbed(tmp_path):
+    same = {"goodput_share": 1, "latency_us": {"max": 1}}
     runs = [
-        record("attack", variant=variant, work=work, attackers=count, goodput_share=1, disturbed=not count)
+        record("attack", variant=variant, work=work, attackers=count, disturbed=not count, **same)
         for variant, count in (("none", 0), ("barriers", 1))
         for work in CorrectClientWorkload
     ]
