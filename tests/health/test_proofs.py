@@ -22,11 +22,10 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.messages import LivesReply
 from qunfs.protocol.model.quorum import threshold
-from qunfs.server._checksums import CHECKSUM_BYTES, with_checksums
 from qunfs.server.store import open_store
 from tests.support.clusters import ASYNC, mounted, running
 from tests.support.commands import here, told
-from tests.support.flipped_bits import replace_rows, stored_rows
+from tests.support.flipped_bits import falsify
 from tests.support.programs import eventually, needs_fuse
 
 PROOF = {"server": 2, "proof": True, "evidence": "wrong-answer", "count": 1, "first": 1.5, "last": 2.5}
@@ -137,12 +136,6 @@ def test_a_client_keeps_its_evidence_until_a_rebuild(tmp_path, empty_in, left):
     with closing(core):
         trio.run(main)
     assert [one.server for one in core.findings()] == accused(made, [0, 0, empty_in, 0, 0, 0]) == left
-
-
-def falsify(directory, old, new):
-    """Change rows together with their checksums, as bad memory could."""
-    rows = [(key, value[:-CHECKSUM_BYTES].replace(old, new)) for key, value in stored_rows(directory) if old in value]
-    replace_rows(directory, with_checksums(rows))
 
 
 def problems_in(directory, *options):

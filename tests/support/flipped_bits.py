@@ -2,6 +2,8 @@
 
 import lmdb
 
+from qunfs.server._checksums import CHECKSUM_BYTES, with_checksums
+
 _SEARCHED_BYTES = 1 << 22
 
 
@@ -36,3 +38,9 @@ def replace_rows(directory, rows):
     with lmdb.open(str(directory), map_size=1 << 32) as database, database.begin(write=True) as stored:
         for key, value in rows:
             stored.delete(key) if value is None else stored.put(key, value)
+
+
+def falsify(directory, old, new):
+    """Change rows together with their checksums, as bad memory could."""
+    rows = [(key, value[:-CHECKSUM_BYTES].replace(old, new)) for key, value in stored_rows(directory) if old in value]
+    replace_rows(directory, with_checksums(rows))

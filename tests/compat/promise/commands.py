@@ -33,7 +33,7 @@ MOUNT_WORDS = (
 
 def shown(pages):
     """The modules that the docs run with ``python -m``."""
-    return sorted({module for page in pages for module in re.findall(r"python -m ((?:qunfs|bench)\.[\w.]*\w)", page)})
+    return sorted({module for page in pages for module in re.findall(r"python -m (qunfs\.[\w.]*\w)", page)})
 
 
 def described(scripts, modules):
@@ -117,14 +117,17 @@ def _of_argparse(module):
 
 
 def _mount_options(scripts):
-    request, refusal = import_module("qunfs.daemons.mount_request"), resolve_name("qunfs.protocol.errors:LocalError")
+    request, refusal = (
+        import_module("qunfs.daemons.mount_options"),
+        resolve_name("qunfs.protocol.model.errors:LocalError"),
+    )
     words = [name + value for name, kind in request.OPTION_TYPES.items() for value in MOUNT_VALUES[kind]]
     for word in (*words, *MOUNT_WORDS.split()):
         try:
             yield f"-o {word}", {"means": request.typed_options(request.parse_options([word]))}
         except refusal:
             continue
-    usual = resolve_name("fuse_client.mount:MountOptions")()
+    usual = resolve_name("qunfs.fuse_client.mount:MountOptions")()
     yield from ((f"-o {name}", {"default": getattr(usual, name)}) for name in ("attr_timeout", "entry_timeout"))
     for name, constant in MOUNT_DEFAULTS.items():
         if name in request.OPTION_TYPES:

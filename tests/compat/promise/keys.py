@@ -7,8 +7,6 @@ keys that a release wrote side by side must still be written by one module, whic
 import ast
 from functools import cache
 
-from tests.compat.promise.names import PACKAGES
-
 WRITERS = {"cli", "bench"}
 TAKING_KEYS = {"dict", "document", "print_json", "record"}
 """Functions whose keyword arguments become keys."""
@@ -41,7 +39,7 @@ def _written_in(source):
 
 
 def _files(tree):
-    return sorted(file for package in PACKAGES for file in (tree / package).rglob("*.py"))
+    return sorted((tree / "qunfs").rglob("*.py"))
 
 
 def _modules(tree):

@@ -7,27 +7,22 @@ from pathlib import Path
 
 from tests.compat.promise import commands, keys, names, records, scenario
 
+MANUAL = ("start", "guides", "reference")
 RUNS = 2
 """What only some runs of the scenario show is no promise."""
 
 
 def main(tree, release, out):
     out.mkdir()
-    docs = [page.read_text() for page in (tree / "README.md", *sorted((tree / "docs").rglob("*.md")))]
-    defined = names.defined(tree)
-    records.write(out / "names.json", defined)
-    records.write(out / "calls.json", names.calls(defined))
-    if release in records.WITHOUT_API:
-        exported = names.exported(defined) + names.needed()
-    else:
-        exported = names.exported(filter(names.is_package, defined))
-    records.write(out / "python.json", names.described(exported + names.shown(docs)))
+    pages = [tree / "README.md", *(page for part in MANUAL for page in sorted((tree / "docs" / part).glob("*.md")))]
+    docs = [page.read_text() for page in pages]
+    records.write(out / "python.json", names.promised((tree / "docs/reference/api.md").read_text()))
     records.write(out / "keys.json", keys.described(tree))
     scripts = tomllib.loads((tree / "pyproject.toml").read_text())["project"]["scripts"]
     offered = commands.described(scripts, commands.shown(docs))
     records.write(out / "commands.json", offered)
     for name, module in sys.modules.items():
-        if name.partition(".")[0] in names.PACKAGES and not Path(module.__file__).is_relative_to(tree):
+        if name.partition(".")[0] == "qunfs" and not Path(module.__file__).is_relative_to(tree):
             sys.exit(f"{name} is not that of the release: {module.__file__}")
     runs = []
     for _ in range(RUNS):

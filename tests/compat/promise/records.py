@@ -5,8 +5,6 @@ from pathlib import Path
 
 FOLDER = Path(__file__).parent / "releases"
 RELEASES = sorted(each.name for each in FOLDER.glob("*"))
-WITHOUT_API = ("4934f9b", "51d6617")
-"""These had no documented API, so their ``python.json`` also has what any module exports."""
 
 
 def read(release, part):

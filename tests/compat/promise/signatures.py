@@ -14,7 +14,7 @@ SPECIAL = {
     f"__{name}__"
     for name in ("call", "enter", "exit", "aenter", "aexit", "iter", "aiter", "len", "getitem", "contains")
 }
-OURS = ("qunfs", "bench", "server", "fuse_client", "tests")
+OURS = ("qunfs", "tests")
 
 
 class Source(str):
@@ -112,19 +112,6 @@ def _ends_with_self(loaded):
     return (loaded[-1:] if isinstance(loaded, tuple) else (loaded,)) == ("self",)
 
 
-def without_values(line):
-    """Return a line without the values of constants and defaults."""
-    kind, opened, rest = line.partition("(")
-    if kind.startswith("="):
-        return "value"
-    if not opened:
-        return line
-    arguments, hidden = ast.parse(f"def f({rest}: pass").body[0].args, ast.Constant(...)
-    arguments.defaults = [hidden] * len(arguments.defaults)
-    arguments.kw_defaults = [each and hidden for each in arguments.kw_defaults]
-    return f"{kind}({ast.unparse(arguments)})"
-
-
 def _parse(parameters):
     arguments = ast.parse(f"def f{parameters}: pass").body[0].args
     placed = [(each, Parameter.POSITIONAL_ONLY) for each in arguments.posonlyargs]
@@ -168,7 +155,7 @@ def breaks(old, new):
         now = new.get(name)
         if now is None:
             yield f"{name}: gone"
-        elif now != was:
+        elif now != was and not (was == "value" and now.startswith("class")):  # Its constructor is no promise.
             (kind_was, opened, rest_was), (kind_now, _, rest_now) = was.partition("("), now.partition("(")
             if opened and kind_was == kind_now and kind_was[0] != "=":
                 yield from (f"{name}: {fault}" for fault in _unbound(f"({rest_was}", f"({rest_now}"))

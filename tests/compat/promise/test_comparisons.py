@@ -5,7 +5,8 @@ from typing import Annotated
 import pytest
 import typer
 
-from tests.compat.promise import commands, inner, keys, names, scenario, signatures
+from qunfs import cluster
+from tests.compat.promise import commands, keys, names, scenario, signatures
 from tests.compat.promise.records import read
 
 HEAD = "from dataclasses import dataclass\nfrom enum import Enum\nfrom typing import NamedTuple\n"
@@ -53,21 +54,11 @@ def test_python(old: str, new: str, said: list[str]) -> None:
 
 @pytest.mark.pure
 def test_a_changed_function_of_the_product_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+    before = names.described()  # This also keeps the package from caching the patched function.
     monkeypatch.setattr("qunfs.cluster.load", lambda mode, directory: None)
-    monkeypatch.delattr("qunfs.cluster.Genesis")
-    recorded = read("4934f9b", "python")
-    found = set(signatures.breaks(recorded, names.described_again(recorded)))
+    monkeypatch.setattr(cluster, "__all__", [name for name in cluster.__all__ if name != "Genesis"])
+    found = set(signatures.breaks(before, names.described()))
     assert {"qunfs.cluster:load: directory has moved", "qunfs.cluster:Genesis: gone"} <= found
-
-
-def test_a_lost_name_or_module_is_reported() -> None:
-    recorded = {"qunfs.cluster": "load lost", "qunfs.lost": ""}
-    assert list(names.missing(recorded)) == ["qunfs.cluster.lost", "qunfs.lost"]
-
-
-def test_a_lost_inner_method_or_parameter_is_reported() -> None:
-    lines = {"Room": "class(size, around=...)", "Room.give": "def(amount)", "Room.lost": "def()"}
-    assert list(inner.broken({"qunfs.nfsd.room": lines})) == ["qunfs.nfsd.room.Room.give", "qunfs.nfsd.room.Room.lost"]
 
 
 def entries_of(function):
@@ -123,7 +114,7 @@ def test_what_a_command_has_lost_is_reported() -> None:
     ],
 )
 def test_a_narrower_option_is_reported(name: str, change: dict, said: str) -> None:
-    recorded = read("4934f9b", "commands")
+    recorded = read("d604641e", "commands")
     assert list(commands.breaks(recorded, recorded | {name: recorded[name] | change})) == [f"{name}: {said}"]
 
 

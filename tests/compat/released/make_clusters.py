@@ -1,6 +1,8 @@
 """Makes ``clusters-COMMIT.tar.xz``: two clusters as the program of a commit leaves them, and what it showed of them.
 
-    python -m tests.compat.released.make_clusters 9489ef97       # as root, with FUSE
+    python -m tests.compat.released.make_clusters COMMIT       # as root, with FUSE
+
+It uses inner names, so run it when that commit is released.  Earlier archives came from earlier versions of this file.
 
 For ``local`` and ``replicated`` contents each, the archive has a folder with
 
@@ -29,6 +31,9 @@ From 6f848d41 on, ``interrupted`` is a third cluster, which has loaded the repli
 Its servers last ran with ``OPTIONS``.  Server 1 was stopped during the repair of one object, and the data of server 3
 was a mount point.
 
+From d604641e on, ``copied`` is a fourth cluster.  Its contents folder was restored from a backup that is older than the
+last write to ./outdated, and a mount has noted that.  The backup has the last write to ./current.
+
 The archive of 51d6617 has no chain in flight, nothing of a second client, and no small writes to large files.
 """
 
@@ -49,11 +54,11 @@ import venv
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import lmdb
-
 from qunfs import cluster
 from qunfs.host import processes
+from qunfs.server._checksums import CHECKSUM_BYTES, with_checksums
 from tests.compat.released.looking import behind, nfs_server, tree
+from tests.support.flipped_bits import falsify, replace_rows, stored_rows
 from tests.support.programs import eventually, stopped
 from tests.support.rfc1813 import FILE_SYNC, GUARDED
 
@@ -86,8 +91,7 @@ from qunfs.nfsd.locks import monitor_list
 from qunfs.nfsd.locks.owners import Host, Quota
 
 host = Host(ipaddress.ip_address("192.0.2.7"), b"ann\\xff")
-boot = [monitor_list.BootId()] if hasattr(monitor_list, "BootId") else []
-monitor_list.MonitorList(pathlib.Path(sys.argv[1]), Quota("hosts", 9, 9)).add(host, *boot)
+monitor_list.MonitorList(pathlib.Path(sys.argv[1]), Quota("hosts", 9, 9)).add(host, monitor_list.BootId())
 """
 INTERRUPT_SCRUB = """
 import os, sys, trio, types
@@ -121,11 +125,6 @@ class Release:
         venv.create(place / "env", symlinks=True)
         (packages,) = place.glob("env/lib/*/site-packages")
         (packages / "release.pth").write_text(f"{source}\n{sysconfig.get_path('purelib')}\n")
-        self.can_resize = (source / "qunfs/resize").is_dir()
-        self.can_share = (source / "qunfs/cluster/cards.py").exists()
-        self.keeps_proofs = (source / "qunfs/health/proofs.py").exists()
-        self.repairs = (source / "qunfs/protocol/replica/sibling_records.py").exists()
-        self.lingering = f"tests.{next(source.glob('tests/*/lingering.py')).parent.name}.lingering"
         self.python = place / "env/bin/python"
         self.qunfs = (self.python, "-m", "qunfs.cli.main")
         self.how = {"cwd": "/", "env": os.environ | {"QUNFS_PURE": "1", "PYTHONPATH": ""}}
@@ -141,7 +140,7 @@ class Release:
     @contextlib.contextmanager
     def doomed(self, directory, point, *options):
         """The process of a mount that sends only when it must, and is killed after the block."""
-        lingering = [self.python, "-m", self.lingering, "qunfs"]
+        lingering = [self.python, "-m", "tests.support.lingering", "qunfs"]
         with subprocess.Popen([*lingering, "mount", directory, point, "-f", *options], **self.how) as mount:
             try:
                 eventually(point.is_mount)
@@ -273,10 +272,10 @@ def catch_liar(release, directory, point):
     with release.mounted(directory, point):
         (point / "marked").symlink_to("MARKER-0")
         server = (point / "marked").lstat().st_ino % 6
-    database = cluster.load(directory).data_directory(server) / "data.mdb"
+    data = cluster.load(directory).data_directory(server)
     for change in ((b"MARKER-0", b"MARKER-1"), (b"MARKER-1", b"MARKER-0")):
         release("down", directory)
-        database.write_bytes(database.read_bytes().replace(*change))
+        falsify(data, *change)
         release("up", directory)
         with release.mounted(directory, point):
             assert os.readlink(point / "marked") == "MARKER-0"
@@ -391,25 +390,22 @@ def crash(release, directory, point, kind):
 def make(release, kind, place, point):
     directory, seen = place / "cluster", {"registers": {}}
     place.mkdir()
-    resizes = kind == "replicated" and release.can_resize
-    level = ("-b", "1" if kind == "local" else "0", "-t", "0" if resizes else "1")
+    level = ("-b", "1") if kind == "local" else ("-b", "0")
     release("init", directory, *level, "--clients", "3", "--contents", kind)
     if kind == "local":  # so cluster.toml is one after changes of members
         release("client", "remove", directory, "client-3")
         release("server", "replace", directory, "5")
-        if release.can_share:
-            replace_by_card(release, directory)
+        replace_by_card(release, directory)
     try:
         release("up", directory)
         with release.mounted(directory, point):
             fill(point, kind)
-        if release.can_share:
-            share(release, directory, point)
-        if release.keeps_proofs and kind == "local":
+        share(release, directory, point)
+        if kind == "local":
             seen["liar"] = catch_liar(release, directory, point)
         with nfs_server(release.qunfs, directory, "client-1", **release.how) as call:
             seen["handles"] = held_handles(call)
-        if resizes:
+        if kind == "replicated":
             seen |= resize_between_snapshots(release, directory, point)
         for variant in REGISTERS[kind]:
             value = seen["registers"][variant] = f"hello, {variant}"
@@ -422,9 +418,8 @@ def make(release, kind, place, point):
             shutil.copytree(directory / "clients/client-1/contents", place / "contents")
         else:
             release("contents", "scrub", directory)
-            if release.keeps_proofs:
-                seen["clients"] = charge_volume(release, directory)
-                release.run(INTERRUPT_SCRUB, directory)
+            seen["clients"] = charge_volume(release, directory)
+            release.run(INTERRUPT_SCRUB, directory)
         release("fsck", directory)
         seen["unsent"] = crash(release, directory, point, kind)
     finally:
@@ -445,15 +440,39 @@ def make_interrupted(release, directory, source):
         release("load", source / "dump", directory)
         release("compact", directory)
         release("down", directory)
-        with lmdb.open(str(made.data_directory(1)), map_size=1 << 32) as database, database.begin(write=True) as rows:
-            key, value = [row for row in rows.cursor() if row[0][:1] == b"q"][-1]
-            rows.put(key, bytes([value[0] | 6]) + value[1:])
+        key, stored = [row for row in stored_rows(made.data_directory(1)) if row[0][:1] == b"q"][-1]
+        unreadable = bytes([stored[0] | 6]) + stored[1:-CHECKSUM_BYTES]
+        replace_rows(made.data_directory(1), with_checksums([(key, unreadable)]))
         release("up", directory, *OPTIONS)
         processes.stop(made, [3])  # Two peers let a repair begin, but it needs three to end.
         subprocess.run([*release.qunfs, "fsck", directory, "--wait", "3"], check=False, **release.how)  # It reads all.
     finally:
         release("down", directory)
         subprocess.run(["umount", disk], check=True)
+    tidy(directory, "options-*.json")
+
+
+def make_copied(release, directory, point):
+    """Replace the contents folder of a new cluster by an outdated backup, and mount it."""
+    release("init", directory, "-b", "0", "--clients", "1")
+    folder = directory / "clients/client-1/contents"
+    backup = directory.with_name("backup")
+    try:
+        release("up", directory)
+        with release.mounted(directory, point):
+            (point / "current").write_text("only version")
+            (point / "outdated").write_text("older version")
+        subprocess.run(["cp", "-a", folder, backup], check=True)
+        time.sleep(3)  # Times within a second or two of the backup prove nothing.
+        with release.mounted(directory, point):
+            (point / "outdated").write_text("newer version")
+        shutil.rmtree(folder)
+        backup.rename(folder)
+        with release.mounted(directory, point):
+            assert (point / "current").read_text() == "only version"
+    finally:
+        release("down", directory)
+    assert len(json.loads((folder / "outdated.json").read_text())["files"]) == 1
     tidy(directory, "options-*.json")
 
 
@@ -475,8 +494,8 @@ def main(commit):
             (top / name).mkdir()
         for kind in REGISTERS:
             make(release, kind, top / "made" / kind, top / "mount")
-        if release.repairs:
-            make_interrupted(release, top / "made/interrupted", top / "made/replicated")
+        make_interrupted(release, top / "made/interrupted", top / "made/replicated")
+        make_copied(release, top / "made/copied", top / "mount")
         subprocess.run(["cp", "-a", "--sparse=always", "made", "sparse"], cwd=top, check=True)  # most is reserved room
         target, folders = HERE / f"clusters-{commit}.tar.xz", sorted(os.listdir(top / "sparse"))
         subprocess.run(["tar", "--format=posix", "-cSJf", target, *folders], cwd=top / "sparse", check=True)

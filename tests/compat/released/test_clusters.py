@@ -31,7 +31,7 @@ from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, needs_fu
 
 pytestmark = [pytest.mark.full, needs_fuse]
 
-COMMITS = ("51d6617", "7074c879", "f5e91829", "9489ef97", "734cec41", "d9d83a0e", "6f848d41")
+COMMITS = ("51d6617", "7074c879", "f5e91829", "9489ef97", "734cec41", "d9d83a0e", "6f848d41", "d604641e")
 """All but f5e91829 are releases."""
 AT = 300_000
 """In the second block of a file."""
@@ -204,7 +204,7 @@ def test_9489ef97_has_the_formats_that_it_released(tmp_path, name, mark):
     assert mark in (tmp_path / name).read_bytes()
 
 
-@pytest.mark.parametrize("commit", ["7074c879", "9489ef97", "734cec41", "d9d83a0e", "6f848d41"])
+@pytest.mark.parametrize("commit", ["7074c879", "9489ef97", "734cec41", "d9d83a0e", "6f848d41", "d604641e"])
 def test_the_notes_of_a_contents_folder_are_read(tmp_path, commit):
     name = "local/cluster/clients/client-2/contents"
     unpack(commit, tmp_path, name)

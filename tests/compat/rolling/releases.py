@@ -73,7 +73,7 @@ def previous(folder):
     """Return the previous release.  It runs this checkout's compiled code if the digests of their sources agree."""
     (builds := folder / BUILDS.relative_to(ROOT)).parent.mkdir(parents=True, exist_ok=True)
     builds.symlink_to(BUILDS)
-    return _unpacked(ARCHIVE, folder, "0.0.5+previous")
+    return _unpacked(ARCHIVE, folder, "0.0.6+previous")
 
 
 def protocol_12(folder):
