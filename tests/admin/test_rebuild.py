@@ -36,12 +36,12 @@ def stopped(tmp_path: Path) -> Cluster:
     return cluster.create(tmp_path / "c", b=0, t=1)
 
 
-def test_the_released_function_sets_data_aside(stopped: Cluster) -> None:
+def test_only_data_that_is_not_in_use_is_set_aside(stopped: Cluster) -> None:
     data = stopped.data_directory(2)
-    assert config_updates.set_data_aside(stopped, 2) is None
+    assert rebuild.set_data_aside(stopped, 2) is None
     with closing(open_store(data, {})), pytest.raises(LocalError, match="in use"):
-        config_updates.set_data_aside(stopped, 2)
-    aside = config_updates.set_data_aside(stopped, 2)
+        rebuild.set_data_aside(stopped, 2)
+    aside = rebuild.set_data_aside(stopped, 2)
     assert ((aside / "data.mdb").exists(), (data / "data.mdb").exists()) == (True, False)
 
 

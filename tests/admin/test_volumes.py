@@ -16,9 +16,9 @@ from qunfs import cluster, connect
 from qunfs.base.exception_groups import main_error
 from qunfs.cluster import config_diff, config_updates
 from qunfs.driver.registers import open_registers
-from qunfs.health.codes import Code
+from qunfs.health import advice
+from qunfs.health.codes import Code, Problem
 from qunfs.health.problems import problems
-from qunfs.health.view import advice_for
 from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.upkeep import job_records, notices
@@ -201,10 +201,13 @@ def test_a_confined_client_pushes_with_only_its_own_keys(tmp_path):
 
 
 @pytest.mark.parametrize("code", Code)
-def test_no_remedy_tells_a_confined_client_to_run_an_admins_command(code):
-    admin = cluster.Client(1, "ann", b"")
-    assert advice_for(admin, code.remedy) == code.remedy
-    assert set(re.findall(r"qunfs (\w+)", advice_for(replace(admin, volume=1), code.remedy))) <= {"accept"}
+def test_no_remedy_tells_a_confined_client_to_run_an_admins_command(made, monkeypatch, code):
+    monkeypatch.setattr(advice, "problems", lambda _: [Problem(code, None, "it fails", _steps=code._steps)])
+    admin = made.client()
+    (for_admin,) = advice.advised(view_of(made, client=admin))
+    assert for_admin.remedy == code.remedy.replace(" DIR", f" {made.directory}")
+    (for_confined,) = advice.advised(view_of(made, client=replace(admin, volume=1)))
+    assert set(re.findall(r"qunfs (\w+)", for_confined.remedy)) <= {"accept"}
 
 
 def test_a_mount_shows_only_the_volume(site):

@@ -5,20 +5,27 @@
 import ctypes
 import errno
 import os
+import random
 import stat
 import subprocess
 from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
-import trio
 
-from qunfs.compat.old_capabilities import Capabilities
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
+from qunfs.fuse_client.callers import NonRootRequestRunner, to_have, to_remove
 from qunfs.host.thread_status import Capability, held_by
-from qunfs.nfs.types import nfsstat3
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import nfsstat3, sattr3
+from qunfs.objects.ids import ROOT
+from qunfs.objects.permissions import SEARCH, WRITE
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
+from qunfs.vfs.errors import StatusError
+from qunfs.vfs.inodes import Inodes
+from tests.support.served_namespace import SERVERS, new_core
 from tests.support.syscalls import needs_root, refused
 
 pytestmark = [pytest.mark.full, needs_root]
@@ -196,17 +203,33 @@ def test_a_directory_of_one_of_its_users_can_be_moved_by_the_root_of_a_container
     assert os.listdir(home / "to") == ["d"]
 
 
-def test_a_client_that_may_not_act_for_user_0_does_not():
-    class Squashed:
-        async def getattr(self, credentials, obj):
-            assert credentials.uid == 0
+@pytest.mark.parametrize(
+    ("needs", "attempts"), [(to_have(WRITE | SEARCH), [5, 0]), (to_remove, [5])], ids=["the retry", "the lookup"]
+)
+async def test_a_client_that_may_not_act_for_user_0_does_not(monkeypatch, needs, attempts):
+    """The caller is this process, which has every capability.  It gets the replicas' first answer."""
+    service = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
+    closed = (await service.mkdir(Credentials(0, 0), ROOT, b"closed", sattr3(mode=0o700))).obj
+    lookup = service.lookup
+    users = []
+
+    def squash(uid):
+        if uid == 0:
             raise OperationRefused("client 1 may not act for user 0")
 
-    async def allowed():
-        capabilities = Capabilities(Squashed())
-        return await capabilities.allow("mkdir", [1, b"d"], nfsstat3.NFS3ERR_ACCES, os.getpid(), Credentials(5, 5))
+    async def handler(_mount, _directory, _name, context):
+        users.append(context.uid)
+        squash(context.uid)
+        raise StatusError(nfsstat3.NFS3ERR_ACCES)
 
-    assert not trio.run(allowed)
+    monkeypatch.setattr(service, "lookup", lambda who, *name: squash(who.uid) or lookup(who, *name))
+    credentials = SimpleNamespace(shown=lambda *_: Credentials(5, 5), renew=lambda _: False)
+    runner = NonRootRequestRunner(service, SimpleNamespace(inodes=Inodes(1.0)), credentials)
+    context = SimpleNamespace(pid=os.getpid(), uid=5, gid=5, umask=0)
+    with pytest.raises(StatusError) as raised:
+        await runner.run(handler, (None, closed, b"d"), context, needs)
+    assert raised.value.status is nfsstat3.NFS3ERR_ACCES
+    assert users == attempts
 
 
 def test_what_a_thread_has():

@@ -7,8 +7,10 @@ from itertools import product
 import pytest
 
 from qunfs import cluster
+from qunfs.base._steps import Do, Step
 from qunfs.cli.remedies import causes
-from qunfs.health.advice import advised, checked
+from qunfs.health import advice
+from qunfs.health.advice import advised
 from qunfs.health.codes import Code, Problem
 from qunfs.health.stop_safety import Action, obstacles
 from tests.support.health_views import DOWN, FAULTS, view_of, view_with
@@ -112,10 +114,13 @@ def test_a_confined_client_is_advised_no_command_of_an_admin(made, advise):
         assert [one.remedy for one in advise(view) if "qunfs " in one.remedy] == []
 
 
-def test_a_remedy_that_a_program_gives_as_a_string_is_checked(made):
-    one = Problem(Code.REPLICA_DOWN, 1, "it is down", remedy="run: qunfs rebuild c --server 1 --from-nothing")
-    assert checked(view_with(made, {1: "unreadable"}), one) == one
-    assert "qunfs" not in checked(view_with(made, {1: "stopped", 2: "stopped"}), one).remedy
+def test_a_rebuild_from_nothing_is_advised_only_if_it_would_be_accepted(made, monkeypatch):
+    one = Problem(Code.REPLICA_DOWN, 1, "it is down", _steps=(Step(Do.FROM_NOTHING, "run:"),))
+    monkeypatch.setattr(advice, "problems", lambda _: [one])
+    remedy = f"run: qunfs rebuild {made.directory} --server 1 --from-nothing"
+    assert advised(view_with(made, {1: "unreadable"})) == [replace(one, remedy=remedy)]
+    (waiting,) = advised(view_with(made, {1: "stopped", 2: "stopped"}))
+    assert "qunfs" not in waiting.remedy
 
 
 @pytest.mark.parametrize("fault", ["unreadable", "power cut"])

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from qunfs.fuse_client.errors import errno_of
+from qunfs.fuse_client.binding.handlers import errno_of
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.vfs.errors import StatusError

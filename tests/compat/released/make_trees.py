@@ -2,7 +2,7 @@
 
 python -m tests.compat.released.make_trees COMMIT
 
-Run it in a checkout of that commit.  Up to 734cec41, its package is tests.released.
+Copy it with ``tree_writes.py`` into a checkout of that commit.  Up to 734cec41, its package is tests.released.
 """
 
 import json
@@ -13,17 +13,10 @@ from pathlib import Path
 import trio
 
 from qunfs.blocks.draft import Draft
-from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.blocks.vault import Vault
+from tests.compat.released.tree_writes import COMMITS
 from tests.support.block_trees import collect
 from tests.support.file_layers import SEAL, Blocks
-
-FAR = 300 * BLOCK_BYTES
-"""In a tree with two levels of nodes."""
-LENGTH = 12_000
-FIRST = [(0, b"a" * LENGTH), (FAR, b"b" * LENGTH)]
-IN_PLACE = [(FAR * (number % 2) + 100 * number, b"%02d" % number * 1050) for number in range(51)]
-COMMITS = [FIRST, *[[one] for one in IN_PLACE], [(FAR + LENGTH, b"appended\0")]]
 
 
 async def main(commit):

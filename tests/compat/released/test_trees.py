@@ -9,7 +9,7 @@ import pytest
 from qunfs.blocks import tree
 from qunfs.blocks.draft import ContentsVersion
 from qunfs.blocks.names import name_of
-from tests.compat.released.make_trees import COMMITS, FAR, LENGTH
+from tests.compat.released.tree_writes import COMMITS, FAR, LENGTH
 from tests.support.block_trees import alive, opened
 from tests.support.file_layers import Blocks
 

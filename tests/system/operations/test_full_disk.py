@@ -15,11 +15,12 @@ import pytest
 
 from qunfs import cluster
 from qunfs.cluster import Cluster
-from qunfs.compat.old_health import full_disks
-from qunfs.health.replicas import ClusterStatus
+from qunfs.health.codes import Code
+from qunfs.health.problems import problems
 from qunfs.host import mounts, processes
 from tests.support import disks
 from tests.support.commands import here
+from tests.support.health_views import view_of
 from tests.support.programs import done
 
 pytestmark = pytest.mark.long
@@ -70,16 +71,26 @@ def fill(path: Path) -> None:
 
 
 def test_status_says_what_full_disks_mean(made: Cluster) -> None:
-    rows = [{"room": "enough"} for _ in range(6)]
-    assert full_disks(ClusterStatus(made, rows)) == []
+    rows = {server: {"room": "enough"} for server in range(6)}
+
+    def reported() -> list[tuple[Code, str, str]]:
+        return [(one.code, one.summary, one.remedy) for one in problems(view_of(made, rows))]
+
+    def full(server: int) -> tuple[Code, str, str]:
+        return Code.DISK_FULL, f"replica {server}: disk full", "free space on its disk"
+
+    assert reported() == []
     rows[2]["room"] = "short"
-    assert full_disks(ClusterStatus(made, rows)) == [
-        "no free space on the disk of replica 2: the others go on without it"
-    ]
+    assert reported() == [full(2)]
     rows[4]["room"] = "low"
-    assert full_disks(ClusterStatus(made, rows)) == [
-        "no free space on the disk of replicas 2, 4: nothing can be created until there is free space; "
-        "removing still works"
+    assert reported() == [
+        (
+            Code.NO_SPACE,
+            "nothing can be created: too few replicas have free space",
+            "nothing can be created until there is free space; removing still works",
+        ),
+        full(2),
+        full(4),
     ]
 
 
