@@ -1,6 +1,6 @@
 """Build steps that pyproject.toml cannot express.
 
-They add the version, the compiled code, the manual pages, shell completion, and the first release's package names.
+They add the version, the compiled code, the manual pages and shell completion.
 """
 
 import os
@@ -11,14 +11,12 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from setuptools import Command, setup
+from setuptools import setup
 from setuptools.command.bdist_wheel import bdist_wheel
-from setuptools.command.build import build
 from setuptools.command.editable_wheel import editable_wheel
 
 NATIVE = runpy.run_path("qunfs/native.py")
 HOOKS = runpy.run_path("qunfs/fuse_client/binding/hooks_library.py")
-FINDER = "_qunfs_old_packages"
 
 
 class Wheel(bdist_wheel):
@@ -62,33 +60,13 @@ class EditableWheel(editable_wheel):
         super().run()
 
 
-class OldPackages(Command):
-    """Install the import hook for the old package names, with a .pth file that loads it when Python starts."""
-
-    def initialize_options(self) -> None:
-        self.editable_mode = False
-
-    def finalize_options(self) -> None:
-        pass
-
-    def run(self) -> None:
-        if self.editable_mode:  # An editable install discards build_lib.
-            target = Path(self.get_finalized_command("install").install_lib)
-        else:
-            target = Path(self.get_finalized_command("build").build_lib)
-        shutil.copy(f"scripts/{FINDER}.py", target)
-        (target / f"{FINDER}.pth").write_text(f"import {FINDER}\n")
-
-
 subprocess.run([sys.executable, "scripts/write-version"], check=True)
 # MANIFEST.in lists the files. setuptools-scm also queries git, and would abort in a repository owned by another user.
 os.environ["SETUPTOOLS_SCM_IGNORE_DUBIOUS_OWNER"] = "1"
 
-build.sub_commands.append(("build_old_packages", None))
-
 # Build in a fresh directory, because stale files in build/lib would end up in the next wheel.
 with TemporaryDirectory() as scratch:
     setup(
-        cmdclass={"bdist_wheel": Wheel, "editable_wheel": EditableWheel, "build_old_packages": OldPackages},
+        cmdclass={"bdist_wheel": Wheel, "editable_wheel": EditableWheel},
         options={"build": {"build_base": scratch}},
     )

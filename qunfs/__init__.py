@@ -12,8 +12,7 @@
     Query/Update           protocol
 
 A package imports only from packages that come later in this table, which docs/internals/architecture.md explains.
-Outside the layers, ``native`` loads compiled code in place of the sources, and ``compat`` keeps the names of earlier
-releases importable.
+Outside the layers, ``native`` loads compiled code in place of the sources.
 
 docs/reference/api.md describes the public API.  Each of its names is imported on first use.
 """
@@ -23,12 +22,10 @@ from typing import TYPE_CHECKING
 
 from qunfs import native
 from qunfs.base import release
-from qunfs.compat import old_names
 
 __version__ = release.version()
 
 native.install()
-old_names.install()
 
 __all__ = [
     "ROOT",

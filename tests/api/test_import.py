@@ -21,7 +21,7 @@ def test_importing_loads_no_library_and_none_of_the_parts():
     loaded = loaded_by("import qunfs; assert set(qunfs.__all__) <= set(dir(qunfs))")
     assert {name.partition(".")[0] for name in loaded} - sys.stdlib_module_names == {"qunfs"}
     ours = {name.removeprefix("qunfs.") for name in loaded if name.startswith("qunfs.")}
-    assert ours == {"native", "base", "base.release", "compat", "compat.old_names"}
+    assert ours == {"native", "base", "base.release"}
 
 
 @pytest.mark.full

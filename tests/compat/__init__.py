@@ -1,1 +1,1 @@
-"""Tests that the programs and data of earlier releases keep working."""
+"""Tests that the data of earlier releases opens, and that what the manual promises keeps working."""

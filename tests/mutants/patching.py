@@ -59,8 +59,7 @@ def _call(real: FunctionType, around: Callable[..., Any], inside: FunctionType |
 def _is_called_by(function: FunctionType) -> bool:
     """Return whether ``function``, or a comprehension, lambda or function nested in it, called the patched function."""
     frame = sys._getframe()
-    # A function with renamed parameters is called through a wrapper that accepts their released names.
-    while frame.f_code.co_filename == __file__ or frame.f_globals.get("__name__") == "qunfs.compat.old_names":
+    while frame.f_code.co_filename == __file__:
         frame = frame.f_back
     name = frame.f_code.co_qualname.partition(".<locals>")[0]
     return frame.f_globals is function.__globals__ and name == function.__qualname__

@@ -45,7 +45,7 @@ def source(place: Path) -> Path:
     """The sdist, unpacked."""
     checkout = place / "checkout"
     made = shutil.ignore_patterns("*.pyc.*", "hooks-*")  # by the processes of other tests
-    for folder in ("qunfs", "scripts", "server", "bench", "fuse_client"):
+    for folder in ("qunfs", "scripts"):
         shutil.copytree(native.ROOT / folder, checkout / folder, ignore=made)
     for file in filter(Path.is_file, native.ROOT.iterdir()):
         shutil.copy(file, checkout)
@@ -96,7 +96,7 @@ def test_the_wheel_has_all_of_qunfs_and_takes_no_other_name(wheel: Path, place: 
     assert {str(file.relative_to(checkout)) for file in files} - names == set()
     assert f"qunfs/fuse_client/binding/{hooks_library.file_name()}" in names
     tops = {Path(name.partition("/")[0]).stem for name in names}
-    assert tops == {"qunfs", "_qunfs_old_packages", RELEASE}
+    assert tops == {"qunfs", RELEASE}
 
 
 @pytest.mark.long
@@ -123,35 +123,17 @@ def test_without_a_compiler_the_wheel_is_pure_and_says_so(source: Path, wheel: P
     assert names_in(pure) == {name for name in names_in(wheel) if not name.endswith(".so")}
 
 
-def test_an_editable_install_leaves_mypyc_out_and_knows_the_old_names(source: Path, tmp_path: Path) -> None:
+def test_an_editable_install_leaves_mypyc_out(source: Path, tmp_path: Path) -> None:
     editable, said = build("editable", source, tmp_path / "wheel")
     assert "build-native:" not in said
     made = Environment(tmp_path / "v")
     made.pip("install", "--no-index", "--no-deps", editable)
-    assert run(made.python, "-c", "import server; print(server.__file__)") == f"{source}/qunfs/server/__init__.py\n"
+    where = "import qunfs.server; print(qunfs.server.__file__)"
+    assert run(made.python, "-c", where) == f"{source}/qunfs/server/__init__.py\n"
 
 
-def test_old_names_work_where_nobody_else_has_them(installed: Environment) -> None:
-    same = "import fuse_client.errors, qunfs.fuse_client.errors as new; print(fuse_client.errors is new)"
-    assert run(installed.python, "-c", same) == "True\n"
-    assert "usage:" in run(installed.python, "-m", "bench.malevolent", "--help").lower()
-    assert run(installed.python, "-c", "import bench, qunfs.server, server", code=1) == "the foreign server\n"
-
-
-def test_a_folder_of_the_user_wins_even_without_an_init_file(installed: Environment, tmp_path: Path) -> None:
-    (tmp_path / "bench").mkdir()
-    (tmp_path / "bench/mail.py").write_text("print('mine')")
-    assert run(installed.python, "-c", "import fuse_client, qunfs.bench, bench.mail", cwd=tmp_path) == "mine\n"
-
-
-def test_a_package_that_a_later_finder_knows_wins(installed: Environment, tmp_path: Path) -> None:
-    (tmp_path / "bench.py").write_text("print('mine')")
-    program = (
-        "import sys, types; from importlib.machinery import PathFinder;"
-        "find = lambda name, *_: PathFinder.find_spec(name, sys.argv[1:]);"
-        "sys.meta_path.append(types.SimpleNamespace(find_spec=find)); import bench"
-    )
-    assert run(installed.python, "-c", program, tmp_path) == "mine\n"
+def test_a_foreign_package_keeps_its_name(installed: Environment) -> None:
+    assert run(installed.python, "-c", "import qunfs.server, server", code=1) == "the foreign server\n"
 
 
 def test_other_programs_do_not_load_qunfs(installed: Environment) -> None:

@@ -1,5 +1,0 @@
-"""The first release's name of ``qunfs.server``, where the code is; see decisions.md, "One package"."""
-
-from qunfs.compat.old_names import forward
-
-forward(__name__)
