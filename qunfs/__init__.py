@@ -54,11 +54,12 @@ if TYPE_CHECKING:
     from qunfs.cluster import Cluster
     from qunfs.cluster import create as create_cluster
     from qunfs.cluster import load as load_cluster
-    from qunfs.driver.registers import Registers, Unsettled, open_registers
+    from qunfs.driver.registers import Registers, open_registers
     from qunfs.objects.ids import ROOT
     from qunfs.own_types.object_type import MethodError, ObjectType, State
     from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, QunfsError
     from qunfs.protocol.model.operation import Credentials
+    from qunfs.registers.client import Unsettled
 else:  # Hidden from type checkers, which would accept any misspelled name if they saw __getattr__.
     _DEFINED_IN = {
         "ROOT": "objects.ids.ROOT",
@@ -72,7 +73,7 @@ else:  # Hidden from type checkers, which would accept any misspelled name if th
         "QunfsError": "protocol.model.errors.QunfsError",
         "Registers": "driver.registers.Registers",
         "State": "own_types.object_type.State",
-        "Unsettled": "driver.registers.Unsettled",
+        "Unsettled": "registers.client.Unsettled",
         "connect": "api.client.connect",
         "create_cluster": "cluster.create",
         "load_cluster": "cluster.load",

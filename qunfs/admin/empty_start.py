@@ -14,7 +14,6 @@ from qunfs.base.formatting import named
 from qunfs.cluster import Cluster
 from qunfs.health.direct_queries import status_of_others
 from qunfs.health.replicas import ClusterStatus
-from qunfs.health.replicas import has_data as has_data
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
 from qunfs.scan.replica_status import StartupStage

@@ -31,7 +31,8 @@ from qunfs.protocol.replica import incarnation_tracking, startup
 from qunfs.protocol.replica.incarnation_numbering import UNKNOWN, count_of
 from qunfs.protocol.replica.replica_rebuild import WHOLE
 from qunfs.protocol.store.interface import StoreView
-from qunfs.protocol.store.versions import Genesis, VersionStore
+from qunfs.protocol.store.object_cache import Genesis
+from qunfs.protocol.store.versions import VersionStore
 from qunfs.resize.objects import WITNESS
 from qunfs.scan.namespace_database import printable
 from qunfs.server import store as stores

@@ -11,10 +11,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from qunfs.admin.empty_start import has_data, require_may_start_empty
+from qunfs.admin.empty_start import require_may_start_empty
 from qunfs.base.formatting import named
 from qunfs.base.paths import give_to_owner, is_root_visiting, open_log
 from qunfs.cluster import Cluster
+from qunfs.health.replicas import has_data
 from qunfs.host import disks, processes, systemd_units
 from qunfs.metrics import address
 from qunfs.protocol.model.errors import LocalError

@@ -22,7 +22,7 @@ from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.quorum import mask_of
-from qunfs.scan.object_lists import PATIENCE_S
+from qunfs.scan.histories import PATIENCE_S
 
 OBJECTS_KEPT: Final = 8_192
 """Number of objects in the client's cache, at about 3 KiB each.  It only has to hold what a scan has in flight."""

@@ -38,8 +38,6 @@ from qunfs.protocol.model.change_feed_pages import ChangeFeedPage
 from qunfs.protocol.model.errors import LocalError, Moved, OperationGivenUp
 from qunfs.protocol.model.evidence import Finding, Ground
 
-__all__ = ["BlockClient", "Listed", "Usage"]
-
 
 class BlockClient(ClientNetworkDriver[Dispatcher]):
     """A client of all block servers, which any number of tasks may use within :meth:`running`.

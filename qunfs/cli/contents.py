@@ -10,7 +10,7 @@ import typer
 from qunfs.base.quantities import parse_duration
 from qunfs.cli.enable_contents import enable
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait, cluster_directory
-from qunfs.cluster.times import SAFE_GRACE_S as SAFE_GRACE_S
+from qunfs.cluster.times import SAFE_GRACE_S
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:

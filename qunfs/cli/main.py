@@ -13,8 +13,7 @@ from qunfs.base.formatting import in_words
 from qunfs.base.garbage_collection import collect_rarely
 from qunfs.base.system_errors import is_expected
 from qunfs.cli.output import as_typed
-from qunfs.cli.streams import accept_any_text, flush_output, last_words
-from qunfs.cli.streams import open_standard_streams as open_standard_streams
+from qunfs.cli.streams import accept_any_text, flush_output, last_words, open_standard_streams
 from qunfs.host.task_dump import dump_on_signal
 
 EXIT_FAILED = 1

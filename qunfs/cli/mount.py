@@ -76,7 +76,8 @@ def mount(
 
     Exit codes: 0 mounted (with -f: unmounted), 1 not mounted (one line says why), 2 wrong usage.
     """
-    from qunfs.daemons.mount_request import parse_options, prepare, typed_options
+    from qunfs.daemons.mount_options import parse_options, typed_options
+    from qunfs.daemons.mount_request import prepare
 
     try:
         typed_options(parse_options(options or []))

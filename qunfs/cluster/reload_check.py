@@ -1,7 +1,6 @@
 """Check whether a running process may switch to a changed cluster.toml."""
 
 from qunfs.cluster import fork_check
-from qunfs.cluster.file import has_changed as has_changed
 from qunfs.cluster.file import load
 from qunfs.cluster.model import FILE_NAME, Cluster
 from qunfs.protocol.model.errors import LocalError

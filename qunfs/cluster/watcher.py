@@ -5,8 +5,9 @@ from collections.abc import Callable
 from logging import Logger
 from typing import Final
 
+from qunfs.cluster.file import has_changed
 from qunfs.cluster.model import FILE_NAME, Cluster
-from qunfs.cluster.reload_check import has_changed, successor
+from qunfs.cluster.reload_check import successor
 from qunfs.protocol.model.errors import LocalError
 
 LOOK_S: Final = 1.0

@@ -14,7 +14,6 @@ import trio
 
 from qunfs.admin.mounts import source_naming
 from qunfs.base import garbage_collection
-from qunfs.daemons.client_process import RECORD_SECONDS as RECORD_SECONDS
 from qunfs.daemons.client_process import (
     Announce,
     await_quorum,
@@ -67,7 +66,7 @@ def serve_here(request: MountRequest, announce: Announce) -> None:
 
 
 def _fuse_options(request: MountRequest) -> "MountOptions":
-    from qunfs.delegation.holder import Mode
+    from qunfs.delegation.caching_client import Mode
     from qunfs.fuse_client.mount import MountOptions
 
     typed, usual = typed_options(request.options), MountOptions()

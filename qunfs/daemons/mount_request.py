@@ -9,11 +9,7 @@ from pathlib import Path
 
 from qunfs.base.paths import absolute
 from qunfs.cluster import Cluster, load
-from qunfs.daemons.mount_options import OPTION_TYPES as OPTION_TYPES
-from qunfs.daemons.mount_options import TIMEOUT_SECONDS_MAX as TIMEOUT_SECONDS_MAX
-from qunfs.daemons.mount_options import as_words
-from qunfs.daemons.mount_options import parse_options as parse_options
-from qunfs.daemons.mount_options import typed_options as typed_options
+from qunfs.daemons.mount_options import as_words, parse_options, typed_options
 from qunfs.host import mounts, processes
 from qunfs.host.fuse_checks import require_device
 from qunfs.protocol.model.errors import LocalError

@@ -34,7 +34,7 @@ from qunfs.daemons.client_process import (
 )
 from qunfs.daemons.mount_reports import MountProgressReporter
 from qunfs.daemons.snapshot_access import OpenedSnapshot, open_snapshot
-from qunfs.delegation.holder import Mode
+from qunfs.delegation.caching_client import Mode
 from qunfs.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
 from qunfs.health.status_queries import correct_clock
 from qunfs.host import mounts

@@ -9,9 +9,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from qunfs.delegation.caching_client import BACKLOG_MAX as BACKLOG_MAX
-from qunfs.delegation.caching_client import CachingClient
-from qunfs.delegation.caching_client import Mode as Mode
+from qunfs.delegation.caching_client import CachingClient, Mode
 from qunfs.delegation.commit_timestamps import oldest_stamp
 from qunfs.delegation.conflicts import named_by, status_of
 from qunfs.delegation.object_copies import split_report

@@ -10,7 +10,8 @@ from typing import Final
 
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.deploy.prometheus import FIRST_PORT
-from qunfs.deploy.templates import Deployment, filled, plain
+from qunfs.deploy.templates import Deployment, filled
+from qunfs.host.systemd_units import plain
 from qunfs.protocol.model.errors import LocalError
 from qunfs.upkeep.schedule import keeper_here
 

@@ -11,13 +11,14 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.cluster import Cluster
-from qunfs.deploy.templates import Deployment, filled, plain
+from qunfs.deploy.templates import Deployment, filled
 from qunfs.host.processes import followed, log_directory
 from qunfs.host.systemd_units import (
     DEFAULT_PREFIX,
     directory_in,
     linked_disks,
     mount_unit,
+    plain,
     prefix_in,
     servers_with_keys,
 )

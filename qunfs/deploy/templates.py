@@ -5,7 +5,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from qunfs.host.systemd_units import plain as plain
 from qunfs.protocol.model.errors import LocalError
 
 FOLDER: Final = Path(__file__).parent

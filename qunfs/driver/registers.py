@@ -12,11 +12,10 @@ from qunfs.cluster.signatures import ClientSignatures
 from qunfs.driver.base import ClientNetworkDriver, log
 from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.protocol.model.errors import LocalError, OperationRefused
-from qunfs.registers.client import RegisterClient, Unsettled
+from qunfs.registers.client import RegisterClient
+from qunfs.registers.client import Unsettled as Unsettled
 from qunfs.registers.messages import READ_ONLY, REFUSALS
 from qunfs.registers.variants import Variant, u_dissemination
-
-__all__ = ["OperationRefused", "Registers", "Unsettled", "open_registers"]
 
 FLUSH_S: Final = 5.0
 """Default time to wait for pending writes to be delivered.  It is enough to reconnect to a restarted server."""

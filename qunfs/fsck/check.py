@@ -18,9 +18,10 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.messages import StatusQuery, StatusReply
 from qunfs.protocol.model.operation import QueryUpdate
 from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.scan.histories import PATIENCE_S, Replicas
 from qunfs.scan.lagging import LaggingReplicas, by_server
 from qunfs.scan.namespace_database import ScanDatabase
-from qunfs.scan.object_lists import EXAMPLES_MAX, PATIENCE_S, Census, Replicas
+from qunfs.scan.object_lists import EXAMPLES_MAX, Census
 from qunfs.scan.replica_status import ReplicaStatus
 from qunfs.scan.walk import Walk
 from qunfs.vfs.content_store import ContentStore

@@ -14,7 +14,7 @@ import pyfuse3
 from qunfs.fuse_client.attribute_renewal import AttributeRenewal
 from qunfs.fuse_client.binding.attributes import entry_attributes, in_kernel, times_set_to_now
 from qunfs.fuse_client.binding.handlers import ContentChange, current
-from qunfs.fuse_client.callers import SUPERUSER, CredentialCache, owns_by_capability
+from qunfs.fuse_client.callers import CredentialCache, owns_by_capability
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, SETXATTRres, fattr3, ftype3, nfsstat3, sattr3, time_how
 from qunfs.objects.acl import NAMES
@@ -24,7 +24,7 @@ from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import FileTable, mode_once_written
 from qunfs.vfs.layer import FileLayer
 from qunfs.vfs.namespace import Namespace
-from qunfs.vfs.open_file import Handle, OpenFile
+from qunfs.vfs.open_file import SUPERUSER, Handle, OpenFile
 
 SET_ID: Final = stat.S_ISUID | stat.S_ISGID
 _ATTEMPTS: Final = 256

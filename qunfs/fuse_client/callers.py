@@ -39,7 +39,7 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Credentials
 from qunfs.vfs.errors import StatusError
 from qunfs.vfs.files import FileTable
-from qunfs.vfs.open_file import SUPERUSER as SUPERUSER
+from qunfs.vfs.open_file import SUPERUSER
 
 GROUPS_LIFETIME_S: Final = 1.0
 """Time for which a thread's groups are cached.  Reading them costs more than the rest of a cached request."""

@@ -8,7 +8,7 @@ of a method, and :class:`Refusal` ends the call with an NFS status.  ``attribute
 ``rename`` and ``xattr`` implement the NFSv3 procedures, whose client side is in :mod:`qunfs.nfs`.
 """
 
-from qunfs.objects import (
+from qunfs.objects import (  # noqa: F401 - each module registers its methods
     attributes,
     contents,
     counter,
@@ -28,32 +28,4 @@ from qunfs.objects import (
     writer_notes,
     xattr,
 )
-from qunfs.objects.registry import REGISTRY
-
-__all__ = [
-    "REGISTRY",
-    "annex",
-    "attributes",
-    "checking",
-    "contents",
-    "counter",
-    "directory",
-    "dump_loading",
-    "expired_rows",
-    "fsck_methods",
-    "lease",
-    "loading",
-    "locks",
-    "moving",
-    "naming",
-    "notes",
-    "outdated",
-    "receipts",
-    "rename",
-    "resize_methods",
-    "revocations",
-    "topology",
-    "volumes",
-    "writer_notes",
-    "xattr",
-]
+from qunfs.objects.registry import REGISTRY as REGISTRY

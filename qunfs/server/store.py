@@ -29,7 +29,8 @@ from qunfs.base.system_errors import process_remedy
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.protocol.replica.startup import HAS_PAST, Outdated, is_unused
-from qunfs.protocol.store.versions import Genesis, VersionStore
+from qunfs.protocol.store.object_cache import Genesis
+from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.database_rewrite import FOLDER, remove_leftovers
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability, LmdbRows

@@ -18,8 +18,8 @@ from typing import Final, TypeVar
 import trio
 
 from qunfs.blocks.encrypted_store import BlockStorage
+from qunfs.delegation.caching_client import Mode
 from qunfs.delegation.commit_timestamps import NEVER, oldest_stamp, stamped
-from qunfs.delegation.holder import Mode
 from qunfs.delegation.write_back_queue import Entry
 from qunfs.delegation.write_back_sender import DRAIN_S
 from qunfs.driver.holder import LeaseHoldingClient

@@ -7,7 +7,8 @@ import trio
 
 from qunfs.cluster import Cluster
 from qunfs.daemons import client_process, mount_process
-from qunfs.daemons.mount_request import MountRequest, parse_options, prepare, read_back, typed_options
+from qunfs.daemons.mount_options import parse_options, typed_options
+from qunfs.daemons.mount_request import MountRequest, prepare, read_back
 from qunfs.host import mounts
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import needs_fuse

@@ -12,7 +12,7 @@ import trio.testing
 
 from qunfs.blocks.draft import ContentsVersion, FileDraft
 from qunfs.blocks.encrypted_store import BlockBatch, EncryptedStore
-from qunfs.delegation.holder import Mode
+from qunfs.delegation.caching_client import Mode
 from qunfs.nfs.calls import changes_of, fattr3_of, parse_answer, query_call
 from qunfs.nfs.types import sattr3
 from qunfs.objects.codes import REPLICATED

@@ -2,7 +2,7 @@
 
 from dataclasses import replace
 
-from qunfs.delegation.holder import Mode
+from qunfs.delegation.caching_client import Mode
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.update_batching import Group, as_member
 from qunfs.protocol.model.disk_space import Room

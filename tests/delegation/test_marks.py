@@ -2,7 +2,7 @@
 
 import pytest
 
-from qunfs.delegation.holder import Mode
+from qunfs.delegation.caching_client import Mode
 from qunfs.locks.ranges import EVERYTHING
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT, type_of

@@ -2,7 +2,7 @@
 
 import pytest
 
-from qunfs.delegation.holder import Mode
+from qunfs.delegation.caching_client import Mode
 from qunfs.delegation.object_copies import Copies
 from qunfs.objects.state import ATTRIBUTES_ROW
 from qunfs.protocol.model.errors import OperationRefused

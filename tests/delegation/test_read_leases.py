@@ -1,6 +1,6 @@
 """Read leases beside write-back, whose updates are acknowledged before any replica could recall a lease."""
 
-from qunfs.delegation.holder import Mode
+from qunfs.delegation.caching_client import Mode
 from qunfs.nfs.calls import parse_answer
 from qunfs.objects.ids import ROOT
 from tests.support.delegation_calls import DIR, FILE, chmod, lookup, stat

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from qunfs.delegation.holder import Mode
+from qunfs.delegation.caching_client import Mode
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.lease import OPEN, LeaseState, new_lease, pass_for_all

@@ -6,7 +6,7 @@ from random import Random
 import msgpack
 import pytest
 
-from qunfs.delegation.holder import Mode
+from qunfs.delegation.caching_client import Mode
 from qunfs.objects.acl import creation_mode
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import ROOT

@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from qunfs.delegation.holder import Mode
+from qunfs.delegation.caching_client import Mode
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.disk_space import Room

@@ -9,7 +9,7 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.delegation.holder import Mode
+from qunfs.delegation.caching_client import Mode
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.vfs.content_store import ContentStore

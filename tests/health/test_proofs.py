@@ -12,7 +12,7 @@ import trio.testing
 from qunfs import cluster
 from qunfs.cluster import resizing
 from qunfs.driver.client import QuClient
-from qunfs.driver.registers import OperationRefused, open_registers
+from qunfs.driver.registers import open_registers
 from qunfs.health import direct_queries, proofs
 from qunfs.health.collect import collect_servers
 from qunfs.health.replicas import ClusterStatus, suspects
@@ -20,6 +20,7 @@ from qunfs.host import mounts, processes
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.messages import LivesReply
 from qunfs.protocol.model.quorum import threshold
 from qunfs.server.store import open_store

@@ -6,7 +6,7 @@ import msgpack
 import pytest
 import trio
 
-from qunfs.delegation.holder import Mode
+from qunfs.delegation.caching_client import Mode
 from qunfs.locks.claims import Claim, ClaimClient
 from qunfs.locks.ranges import EVERYTHING
 from qunfs.nfs.types import nfsstat3, sattr3

@@ -13,7 +13,8 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.nfsd.connections import ConnectionLimits, address_of
+from qunfs.nfsd.admission import address_of
+from qunfs.nfsd.connections import ConnectionLimits
 from qunfs.nfsd.eviction import EvictionOrder
 from qunfs.nfsd.file_data import UNSTABLE_FILES_MAX
 from qunfs.nfsd.memory_budget import MemoryBudget

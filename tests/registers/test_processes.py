@@ -11,12 +11,14 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, increment_of
+from qunfs.bench.workloads.counters.counter_client import increment_of
 from qunfs.driver.client import open_client
-from qunfs.driver.registers import Unsettled, open_registers
+from qunfs.driver.registers import open_registers
 from qunfs.host import processes
 from qunfs.objects import REGISTRY
+from qunfs.objects.ids import FIRST_COUNTER
 from qunfs.protocol.model.errors import LocalError, OperationRefused
+from qunfs.registers.client import Unsettled
 from qunfs.registers.limits import VALUE_BYTES_MAX
 from qunfs.registers.variants import a_masking, all_variants, u_masking
 from tests.registers.oracles import UNSETTLED, Operation, judge

@@ -13,7 +13,7 @@ from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, badge_of
 from qunfs.objects.locks import END, PUBLISH
 from qunfs.objects.resize_methods import PAGE_BYTES, PUT, READ
 from qunfs.objects.state import CLAIM_ROWS
-from qunfs.protocol.client.lease_recall import WAIT_S
+from qunfs.protocol.client.holder_timeout import WAIT_S
 from qunfs.protocol.model import lease
 from qunfs.protocol.model.change_feed_pages import DEAD, ID_BYTES, START
 from qunfs.protocol.model.errors import LocalError, OperationRefused, OutcomeUnknown

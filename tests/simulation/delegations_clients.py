@@ -6,8 +6,9 @@ from functools import partial
 from string import ascii_lowercase
 from typing import TYPE_CHECKING, Final
 
+from qunfs.delegation.caching_client import Mode
 from qunfs.delegation.conflicts import SETATTR
-from qunfs.delegation.holder import TAKE_AFTER, Holder, Mode
+from qunfs.delegation.holder import TAKE_AFTER, Holder
 from qunfs.delegation.lease_lifecycle import THROUGH_MAX, UPDATES_BEFORE
 from qunfs.delegation.write_back_queue import _FOLDED, Backlog
 from qunfs.nfs.calls import parse_answer

@@ -7,8 +7,9 @@ from math import inf
 from types import coroutine
 from typing import TYPE_CHECKING, Any, Final
 
+from qunfs.delegation.caching_client import Mode
 from qunfs.delegation.commit_timestamps import NEVER, oldest_stamp, stamped
-from qunfs.delegation.holder import Holder, Mode
+from qunfs.delegation.holder import Holder
 from qunfs.delegation.write_back_queue import Backlog, Entry
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.service import MetadataService

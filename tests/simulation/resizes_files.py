@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from qunfs.delegation.holder import TAKE_AFTER, Holder, Mode
+from qunfs.delegation.caching_client import Mode
+from qunfs.delegation.holder import TAKE_AFTER, Holder
 from qunfs.delegation.object_copies import split_report
 from qunfs.delegation.write_back_queue import Backlog
 from qunfs.nfs.service import MetadataService

@@ -5,7 +5,8 @@ from random import Random
 import msgpack
 import pytest
 
-from qunfs.delegation.holder import Holder, Mode
+from qunfs.delegation.caching_client import Mode
+from qunfs.delegation.holder import Holder
 from qunfs.delegation.write_back_queue import Backlog
 from qunfs.nfs.calls import Reply, parse_answer
 from qunfs.objects import REGISTRY

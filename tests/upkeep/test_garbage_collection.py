@@ -3,10 +3,11 @@ import errno
 import pytest
 import trio
 
-from qunfs.blocks.client import BlockClient, Listed
+from qunfs.blocks.client import BlockClient
 from qunfs.blocks.draft import ContentsVersion
 from qunfs.blocks.encrypted_store import BlockBatch
-from qunfs.cli.contents import SAFE_GRACE_S
+from qunfs.blocks.messages import Listed
+from qunfs.cluster.times import SAFE_GRACE_S
 from qunfs.driver.client import QuClient
 from qunfs.objects.contents import FRESH_NS
 from qunfs.protocol.model.errors import OperationRefused

@@ -6,7 +6,7 @@ import tempfile
 import pytest
 
 from qunfs.blocks.cache import PLACES_MIN, CacheRingFile
-from qunfs.delegation.holder import Mode
+from qunfs.delegation.caching_client import Mode
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, nfsstat3, sattr3
 from qunfs.objects.genesis import genesis_rows

@@ -29,8 +29,9 @@ from qunfs.bench.levels.faults import FaultInjector, copy_of
 from qunfs.bench.report.published_results import COMPARED_LEVELS
 from qunfs.bench.system import processes_of
 from qunfs.bench.workloads.counters import counter
-from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, increment_of
+from qunfs.bench.workloads.counters.counter_client import increment_of
 from qunfs.bench.workloads.micro.in_process import InProcessClient, measure
+from qunfs.objects.ids import FIRST_COUNTER
 from qunfs.protocol.model.quorum import threshold
 
 _MODULE: Final = "qunfs.bench.levels.turn_client"

@@ -15,7 +15,7 @@ from qunfs.bench.harness.closed_loop import expected_error
 from qunfs.bench.harness.metered_service import require_ok
 from qunfs.bench.harness.replicas import ReplicaMonitor
 from qunfs.cluster import Cluster
-from qunfs.delegation.holder import Mode
+from qunfs.delegation.caching_client import Mode
 from qunfs.delegation.write_back_queue import Backlog
 from qunfs.driver.client import QuClient
 from qunfs.driver.holder import HISTORIES_KEPT, LeaseHoldingClient

@@ -28,7 +28,6 @@ from qunfs.cli.bench.options import (
     refuse_beside_cluster,
 )
 from qunfs.cli.bench.output import BenchmarkProgress, Figures, field, number, sink
-from qunfs.cli.bench.target_options import OF_ASYNC as OF_ASYNC
 from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability
 

@@ -11,7 +11,6 @@ from qunfs.protocol.model.history import Candidate, Kind, ReplicaHistory
 from qunfs.protocol.store.interface import Difference, FlatChanges
 from qunfs.protocol.store.large_states import Ground, Row, grounds_key, pack_grounds
 from qunfs.protocol.store.layout import PACKED, key_of
-from qunfs.protocol.store.version_tree import HEAVY_BYTES as HEAVY_BYTES
 from qunfs.protocol.store.version_tree import Version, VersionTree, pack_record
 
 NOWHERE: Final = 0

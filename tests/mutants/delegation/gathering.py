@@ -1,7 +1,8 @@
 """Broken rules of gathering, by their numbers."""
 
 from qunfs.delegation import caching_client, conflicts, holder, write_back_sender
-from qunfs.delegation.holder import Holder, Mode
+from qunfs.delegation.caching_client import Mode
+from qunfs.delegation.holder import Holder
 from qunfs.delegation.lease_lifecycle import LeaseLifecycle
 from qunfs.delegation.write_back_queue import Backlog
 from qunfs.delegation.write_back_sender import Sender

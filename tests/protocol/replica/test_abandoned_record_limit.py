@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from qunfs.admin.scan_reports import littering, littering_lines
-from qunfs.delegation.holder import Mode
+from qunfs.delegation.caching_client import Mode
 from qunfs.health.replicas import ClusterStatus
 from qunfs.objects.ids import FIRST_COUNTER, ROOT
 from qunfs.protocol.model.classify import Request

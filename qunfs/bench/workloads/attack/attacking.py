@@ -24,11 +24,11 @@ from qunfs.bench.harness.result_format import Figures, record, significant
 from qunfs.bench.harness.runs import Servers, Tell, Timing, loops, progress_of
 from qunfs.bench.system import System, temporary_replicas
 from qunfs.bench.workloads.attack.attacked_client import CorrectClientWorkload, Task, make_quiet_directories
-from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.file import text_of
 from qunfs.host import processes
 from qunfs.host.processes import tail_of
+from qunfs.objects.ids import FIRST_COUNTER
 from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.workloads.attack.attacked_client"

@@ -18,13 +18,14 @@ from qunfs import cluster
 from qunfs.bench.harness.cpu_usage import rss_bytes
 from qunfs.bench.harness.replicas import running_pids
 from qunfs.bench.system import interruptible, temporary_replicas
-from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, increment_of
+from qunfs.bench.workloads.counters.counter_client import increment_of
 from qunfs.cluster import Cluster
 from qunfs.driver.client import QuClient, open_client
 from qunfs.net.connection import Connection
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
 from qunfs.objects import REGISTRY
+from qunfs.objects.ids import FIRST_COUNTER
 from qunfs.protocol.model.messages import QueryItem, pack_query
 
 UNDER_WAY: Final = {"tiny": 500, "long": 20}

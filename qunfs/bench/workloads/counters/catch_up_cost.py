@@ -18,9 +18,9 @@ from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import Figures, medians_of_parts, record
 from qunfs.bench.harness.runs import Tell, Timing
 from qunfs.bench.system import System
-from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER
 from qunfs.bench.workloads.counters.sync_client import CUT_OFF, Task
 from qunfs.host import processes
+from qunfs.objects.ids import FIRST_COUNTER
 from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.workloads.counters.sync_client"

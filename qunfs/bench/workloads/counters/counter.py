@@ -14,7 +14,8 @@ from qunfs.bench.harness.result_format import Figures, record, significant
 from qunfs.bench.harness.runs import FaultScope, Servers, Tell, Timing, loops, progress_of, repeated
 from qunfs.bench.system import System
 from qunfs.bench.workloads.counters.borrowed_counters import scratch_counters
-from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, CounterClientParameters, fetch_of
+from qunfs.bench.workloads.counters.counter_client import CounterClientParameters, fetch_of
+from qunfs.objects.ids import FIRST_COUNTER
 from qunfs.protocol.model.errors import LocalError
 
 MODULE: Final = "qunfs.bench.workloads.counters.counter_client"

@@ -29,12 +29,13 @@ from qunfs.bench.harness.result_format import (
 )
 from qunfs.bench.harness.rounds import in_rounds
 from qunfs.bench.harness.runs import FaultScope, MeasurementInterval, Servers, Tell, combined, look, undisturbed
-from qunfs.bench.harness.targets import BenchmarkTarget as BenchmarkTarget
-from qunfs.bench.harness.targets import adjust_disturbance, processes_behind
-from qunfs.bench.harness.targets import mounts_of as mounts_of
-from qunfs.bench.harness.targets import name_of as name_of
-from qunfs.bench.harness.targets import set_shares as set_shares
-from qunfs.bench.harness.targets import yardsticks as yardsticks
+from qunfs.bench.harness.targets import (
+    BenchmarkTarget,
+    adjust_disturbance,
+    name_of,
+    processes_behind,
+    set_shares,
+)
 from qunfs.bench.workloads.work.steps import CommandWorkload, Step
 
 _WHAT: Final = {"workload": "work", "operation": "all steps"}

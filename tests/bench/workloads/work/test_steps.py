@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from qunfs.bench.harness.targets import set_shares
 from qunfs.bench.workloads.postmark import postmark_trace
 from qunfs.bench.workloads.work import tree
-from qunfs.bench.workloads.work.runner import set_shares
 from qunfs.bench.workloads.work.steps import CommandWorkload, steps_for
 from qunfs.protocol.model.errors import LocalError
 
