@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from qunfs.base._steps import Do, Step, note, text_of
+from qunfs.base._steps import Do, Step, note
 from qunfs.base.formatting import counted
 from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
 from qunfs.cluster import Cluster
@@ -85,12 +85,8 @@ def littering(status: "ClusterStatus", now_ns: int) -> dict[int, int]:
     return {client: count for client, counts in reports.items() if (count := status.highest(counts))}
 
 
-def littering_lines(cluster: Cluster, litter: Mapping[int, int]) -> list[str]:
-    """Return two report lines for each client that abandons updates on many object ids: problem and remedy."""
-    return _littering_lines(cluster, litter, lambda *steps: text_of(steps, cluster.directory))
-
-
 def _littering_lines(cluster: Cluster, litter: Mapping[int, int], word: Callable[..., str]) -> list[str]:
+    """Return two report lines for each client that abandons updates on many object ids: problem and remedy."""
     lines = []
     for one in litter_objects(cluster, litter):
         remove = Step(Do.REMOVE_CLIENT, "or:", argument=shlex.quote(str(one["name"])), joint=", ")

@@ -118,8 +118,8 @@ def require_running(cluster: Cluster, servers: Sequence[int]) -> None:
         path = processes.server_log(cluster, server)
         before = processes.tail_of(path)
         while block_pid(cluster, server) is None:
-            if why := disks.why_missing(cluster, cluster.blocks_directory(server)):
-                raise LocalError(f"block server {server} does not listen: {why}")
+            if missing := disks.why_missing(cluster, cluster.blocks_directory(server)):
+                raise LocalError(f"block server {server} does not listen: {missing}")
             last = processes.tail_of(path)
             _, has_stopped, why = last.partition(BLOCK_SERVER_STOPS % server)
             if (has_stopped and last != before) or time.monotonic() > end:

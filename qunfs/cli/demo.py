@@ -174,7 +174,7 @@ class _ProgressWatcher:
     def __call__(self, progress: "Progress") -> None:
         self._story.advance(progress)
         statistics, waiting = self._client.statistics(), self._client.waiting()
-        self._view.progress(progress, self._story.doing, statistics, waiting)
+        self._view.progress(progress, self._story.doing, waiting)
         state = (progress.phase, progress.tenths, progress.share, statistics.get("operations"))
         if state != self._last:
             self._last, self._advanced_at = state, time.monotonic()

@@ -2,17 +2,13 @@
 
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from qunfs.base.formatting import counted, named, size
 from qunfs.cli.text_layout import wrapped
 from qunfs.health.codes import Problem
 from qunfs.health.replicas import ClusterStatus, Suspect, what_is_missing
 from qunfs.scan.replica_status import HELD
-
-if TYPE_CHECKING:
-    from rich.table import Table
-
 
 FIGURES: Final = {
     "updates": ("method", "answered"),
@@ -67,19 +63,6 @@ def accusations(found: Sequence[Suspect]) -> Iterator[str]:
         yield f"replica {suspect['server']}: {verdict}, since {first}, last {last}"
         yield from wrapped(suspect["text"], "  ")
         yield from wrapped(f"reported by {suspect['told_by']}", "  ")
-
-
-def table(found: Sequence[Suspect]) -> "Table":
-    """Return the evidence against suspected replicas as a wide table."""
-    from rich.table import Table
-    from rich.text import Text
-
-    shown = Table("replica", "", "evidence", "since", "last", "told by")
-    for suspect in found:
-        verdict = Text("proof", "bold red") if suspect["proof"] else Text("suspicion", "yellow")
-        times = (_clock(suspect["first"]), _clock(suspect["last"]))
-        shown.add_row(str(suspect["server"]), verdict, Text(suspect["text"]), *times, Text(suspect["told_by"]))
-    return shown
 
 
 def _clock(seconds: float) -> str:

@@ -5,7 +5,7 @@ and extra names of directories are deleted.  An orphaned object is linked into `
 """
 
 from collections.abc import Awaitable, Callable
-from typing import Any, Final
+from typing import Final
 
 from qunfs.fsck.findings import Fault, Kind, RepairStatus
 from qunfs.nfs.calls import Reply, parse_answer
@@ -43,20 +43,14 @@ class Repairs:
         self,
         core: QueryUpdate,
         service: MetadataService,
-        holders: Callable[..., Any] | None = None,
-        on_progress: Callable[[str], None] | None = None,
+        holders: Callable[[int], Awaitable[list[int]]],
+        on_progress: Callable[[str], None],
     ) -> None:
         """Initialize the repairer.
 
-        ``holders`` returns the replicas that still hold an object that a quorum reports as absent.  Without it,
-        dangling entries with a valid id are kept.  For compatibility with the first release, ``on_progress`` may be
-        passed in its position.
+        ``holders`` returns the replicas that still hold an object that a quorum reports as absent.
         """
-        if on_progress is None:
-            holders, on_progress = None, holders
-        if on_progress is None:
-            raise TypeError("Repairs() needs on_progress")
-        self._holders: Callable[[int], Awaitable[list[int]]] | None = holders
+        self._holders = holders
         self._core, self._service, self._on_progress = core, service, on_progress
         self._lost_and_found: int | None = None
 
@@ -89,11 +83,8 @@ class Repairs:
         """Return why a fault cannot be repaired, if that is known beforehand."""
         if fault.kind is Kind.TWICE and fault.keep is None:
             return "the root directory must not have a name: this needs manual repair"
-        if fault.kind is Kind.DANGLING and is_valid(fault.obj):
-            if self._holders is None:
-                return "the name stays: without holders, it is unknown whether a replica still has its object"
-            if holders := await self._holders(fault.obj):
-                return f"the name stays: replicas {holders} still hold its object, and others may have lost it"
+        if fault.kind is Kind.DANGLING and is_valid(fault.obj) and (holders := await self._holders(fault.obj)):
+            return f"the name stays: replicas {holders} still hold its object, and others may have lost it"
         if fault.kind in (Kind.ORPHAN, Kind.CYCLE) and await self._find_lost_and_found() is None:
             return "/lost+found cannot be used: it is not a directory owned by root, or it is a volume"
         return None

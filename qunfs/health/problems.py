@@ -7,7 +7,7 @@ from dataclasses import replace
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from qunfs.base._steps import OR, Do, Remedy, Step, Steps, note
+from qunfs.base._steps import OR, Do, Step, Steps, note
 from qunfs.base.formatting import counted, named
 from qunfs.blocks.placing import copies, share_of
 from qunfs.health import replicas
@@ -131,8 +131,7 @@ def _silent(code: Code, noun: str, server: int, reason: str | None, view: Cluste
     cause = replicas.cause_of(reason)
     steps = replicas._STEPS.get(cause, ())
     if why := view.missing_disks.get(server):
-        # A plain string from another program may advise anything, so it is checked like the most drastic step.
-        steps = why.steps if isinstance(why, Remedy) else (Step(Do.GIVE_UP_DISK, why),)
+        steps = why.steps
     elif server in view.unreadable:
         steps = (note("it cannot use its data"), Step(Do.FROM_NOTHING, "see its log, check its disk, then run:"))
     elif view.rows and view.rows[server]["state"] == replicas.NOT_RUNNING:

@@ -4,7 +4,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any, NamedTuple
 
-from qunfs.base._steps import Step, Steps, text_of, without_admin
+from qunfs.base._steps import Remedy, Step, Steps, text_of, without_admin
 from qunfs.base.formatting import counted
 from qunfs.blocks.messages import CatalogRow, Usage
 from qunfs.blocks.names import SEALED_BYTES_MAX
@@ -105,7 +105,7 @@ class ClusterView:
     """The proofs that clients claim to have."""
     client: Client | None = None
     """The client that has asked."""
-    missing_disks: dict[int, str] = field(default_factory=dict)
+    missing_disks: dict[int, Remedy] = field(default_factory=dict)
     """The remedy for each of this machine's servers that lacks a disk."""
     unreadable: dict[int, str] = field(default_factory=dict)
     """The last message of each of this machine's replicas that has stopped because it cannot use its data."""

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import cast
 
-from qunfs.base._steps import Do, Step, remedy_of
+from qunfs.base._steps import Do, Remedy, Step, remedy_of
 from qunfs.base.paths import creating, is_mount_point, read_small, replacing, require_link_target, sync_directory
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import LocalError
@@ -24,7 +24,7 @@ def directories_of(cluster: Cluster, server: int) -> list[Path]:
     return [cluster.data_directory(server), *[cluster.blocks_directory(server)] * cluster.replicates_contents]
 
 
-def why_missing(cluster: Cluster, directory: Path, *, empty: bool = False) -> str:
+def why_missing(cluster: Cluster, directory: Path, *, empty: bool = False) -> Remedy:
     """Return which disk a directory lacks and what to do about it, or "" if it lacks none.
 
     ``empty`` says that any database in the directory is unused, or about to be set aside.
@@ -39,14 +39,14 @@ def why_missing(cluster: Cluster, directory: Path, *, empty: bool = False) -> st
             replace = Step(Do.REPLACE, condition="they are gone for good", server=server)
             return remedy_of(mount, replace, directory=cluster.directory)
     except LocalError as error:
-        return cast(str, error.args[0])  # str(error) would drop the steps.
+        return cast(Remedy, error.args[0])  # str(error) would drop the steps.
     except OSError:  # Opening the directory reports this.
-        return ""
+        return Remedy()
     if (bare := _bare_mount_point(directory)) is None:
-        return ""
+        return Remedy()
     with suppress(OSError):
         if not empty and not read_small(_marker(directory)) and (directory / "data.mdb").exists():
-            return ""
+            return Remedy()
     markers = [str(_marker(one)) for one in (home / "data", home / "blocks") if _bare_mount_point(one) == bare]
     missing = f"no disk is mounted at {bare}{'' if bare == directory else f', for {directory}'}: mount it"
     gone, remove = "it is gone for good or its files were moved here", f"rm -f {shlex.join(markers)}"

@@ -13,7 +13,6 @@ import math
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any, Final
 
-from qunfs.locks import poll_pacing
 from qunfs.locks.claim_validity import ClaimObservation, ClaimValidity
 from qunfs.locks.claims import Claim, FileClaims
 from qunfs.locks.competing_claims import CompetingClaims
@@ -37,8 +36,6 @@ COMPANY_S: Final = 2.0
 """How long after another client was seen locking a file only the needed ranges are claimed, not the whole file."""
 BUSY_S: Final = 2.0
 """Interval at which a mount answers other clients' requests for its locks while it flushes or refreshes the file."""
-POLL_FIRST_S: Final = poll_pacing.POLL_FIRST_S
-POLL_MAX_S: Final = poll_pacing.POLL_MAX_S
 RETRY_S: Final = 1.0
 _RELOCK_S: Final = 0.005
 """How long an unlock waits to share its update with the next request, if the last request has come as soon."""

@@ -297,10 +297,6 @@ class Reactor:
             del self._callbacks[fd]
             self._epoll.unregister(fd)
 
-    def connections_of(self, peer: Peer) -> int:
-        """Return the number of established connections with a peer."""
-        return self._connections_of[peer]
-
     def refusal_of(self, peer: Peer) -> str:
         """Return the refusal to send to a peer instead of a greeting, or "" if it is admitted."""
         if not self.may_connect(peer):

@@ -36,9 +36,6 @@ _AGAIN_S: Final = 60.0
 Without retries, a quorum could come to depend on a liar's endless list.
 """
 
-UNVOUCHED_MAX: Final = 65_536
-"""Unused, and kept only for programs that import it."""
-
 EXAMPLES_MAX: Final = 5
 _DUE_MAX: Final = 100_000
 """Maximum number of objects whose lagging replicas are recorded.  The next check continues with others."""

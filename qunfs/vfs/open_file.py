@@ -149,8 +149,6 @@ class OpenFile:
     """Time of the last change to the contents.  Valid only while the file is dirty."""
     writer: Credentials = SUPERUSER
     """Credentials of the user who last changed the contents.  Valid only while the file is dirty."""
-    time_stands_until: float = 0.0
-    """Time until which writes of mapped pages leave the mtime alone.  Used only by ``qunfs.compat``."""
     can_be_mapped: bool = False
     """True if the file has had a read-write handle, through which a memory mapping can write."""
     streams: int = 0

@@ -23,7 +23,7 @@ pytestmark = pytest.mark.full
 
 LOGGER = """
 import logging, sys
-from qunfs.cli.output import log_to_standard_error
+from qunfs.host.log_file import log_to_standard_error
 log_to_standard_error()
 for line in sys.stdin:
     logging.info("%s", line.strip())

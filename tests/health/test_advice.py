@@ -92,11 +92,9 @@ def test_an_empty_server_need_not_wait_for_damage_that_stays(made):
 
 
 @pytest.mark.parametrize("advise", [advised, causes])
-@pytest.mark.parametrize("reword", [lambda why: why, lambda why: why.replace("; if", ". If")], ids=["steps", "string"])
 @pytest.mark.parametrize(("late", "may_give_up"), [([1], True), ([1, 2], False)])
-def test_only_a_disk_that_can_be_rebuilt_is_given_up(made, advise, reword, late, may_give_up):
+def test_only_a_disk_that_can_be_rebuilt_is_given_up(made, advise, late, may_give_up):
     view = view_with(made, dict.fromkeys(late, "late"))
-    view.missing_disks = {server: reword(why) for server, why in view.missing_disks.items()}
     remedies = [one.remedy for one in advise(view) if one.code is Code.REPLICA_DOWN]
     assert ["rm -f" in remedy for remedy in remedies] == [may_give_up] * len(late)
 

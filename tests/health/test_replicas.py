@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
-from qunfs.cli.replica_view import figures, table
+from qunfs.cli.replica_view import accusations, figures
 from qunfs.cluster import Cluster
 from qunfs.health.replicas import ClusterStatus, as_suspect, suspects
 from qunfs.host.mounts import MountRecord
@@ -68,7 +68,10 @@ def test_what_a_mount_has_seen_is_told_with_its_mount_point(six: Cluster, tmp_pa
     (suspect,) = suspects(ClusterStatus(six, []), [record])
     assert suspect["told_by"] == "/m"
     assert suspect["first"] == 1_700_000_000.0
-    assert table([suspect]).row_count == 1
+    heading, *text, reporter = accusations([suspect])
+    assert heading.startswith("replica 2: ")
+    assert "[/bold] no markup" in " ".join(map(str.strip, text))
+    assert reporter == "  reported by /m"
 
 
 def test_a_status_that_makes_no_sense_does_not_end_the_command(six: Cluster) -> None:

@@ -12,7 +12,6 @@ from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.model.authenticator import column
 from qunfs.protocol.model.classify import classify, proven
 from qunfs.protocol.model.history import ZERO_TIMESTAMP, Candidate, LogicalTimestamp, ReplicaHistory
-from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
     Adopt,
     Query,
@@ -74,7 +73,7 @@ class Person:
         self.trust.reached(servers)
         self.cache = HistoryCache(world.quorums, self.trust)
         identity = Identity(client, bytes([client]) * 16)
-        self.planner = Planner(world.quorums, self.cache, identity, self.trust, DEFAULT_LIMITS.views_tried_max)
+        self.planner = Planner(world.quorums, self.cache, identity, self.trust)
         self._sequence = 0
         self._packed: dict[Candidate, list[bytes]] = {}
         """By candidate the request for each server, with the MACs held when it was made."""

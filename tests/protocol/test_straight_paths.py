@@ -94,7 +94,7 @@ def test_the_preferred_quorum_s_one_history_is_the_first_view_of_the_search(
             trust.accuse(server, reporter)
         if data.draw(st.booleans()):
             trust.reconsider()
-    planner = Planner(Q, cache, Identity(1, bytes(16)), trust, 100)
+    planner = Planner(Q, cache, Identity(1, bytes(16)), trust)
     fresh_ids = data.draw(st.sampled_from([frozenset[int](), frozenset({OBJ})]))
     straight = planner.agreed_views(ids, fresh_ids)
     if straight is not None:

@@ -255,8 +255,3 @@ def fault_of(one: Mapping[str, Any]) -> str:
 def per(total: float, operations: float) -> float:
     """Return ``total / operations``, rounded, or 0 if there were no operations."""
     return significant(total / operations) if operations else 0.0
-
-
-def values_of(records: Iterable[Figures], name: str) -> list[float]:
-    """Return the values of the field ``name``, skipping result records that lack it."""
-    return [one[name] for one in records if one.get(name) is not None]

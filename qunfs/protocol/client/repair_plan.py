@@ -107,15 +107,7 @@ class Identity:
 class Planner:
     """The builder of a client's update and repair requests, which works from its cached histories."""
 
-    def __init__(
-        self,
-        quorums: QuorumSystem,
-        cache: HistoryCache,
-        identity: Identity,
-        trust: Trust,
-        views_max: int = 0,  # noqa: ARG002
-    ) -> None:
-        """Create a planner.  ``views_max`` is ignored, since planning needs only a few views."""
+    def __init__(self, quorums: QuorumSystem, cache: HistoryCache, identity: Identity, trust: Trust) -> None:
         self._quorums, self._cache, self._identity, self._trust = quorums, cache, identity, trust
 
     def _ranked(self, obj: int, servers: Container[int]) -> list[int]:

@@ -188,11 +188,6 @@ def is_lease_object(obj: int) -> bool:
     return obj >> 8 * (_ID_END - 1) == _FIRST_BYTE
 
 
-def is_bell(obj: int) -> bool:
-    """Return whether an id belongs to a client's recall mailbox, the object through which its locks are recalled."""
-    return is_lease_object(obj) and obj.to_bytes(_ID_END, "big").endswith(BELL_TAG)
-
-
 def serial_of(lease: bytes) -> int:
     """Return a lease's serial number."""
     return int.from_bytes(lease[_ID_END:LEASE_BYTES], "big")

@@ -29,7 +29,6 @@ from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.packing import bytes_head, pack
 
 HEADER: Final = struct.Struct(">BI")
-LENGTH: Final = struct.Struct(">I")
 BODY_HEADER: Final = struct.Struct(">BII")
 """Header of messages that have MACs after the body: HEADER, then the length of the body."""
 HELD_BYTES: Final = 16

@@ -37,7 +37,7 @@ class SiblingRecords:
         """Read one more page of histories, and return whether all are known, except those ``given_up``."""
         if self.is_done:
             return not self._met_damage
-        # StoreView is implemented by other programs too, so it cannot require the faster method.
+        # The faster method is not part of StoreView.
         listed, more = getattr(self._store, "_unreaped_histories", self._store.histories)(self._after, _PAGE)
         self._searched += len(listed)
         wires = dict(listed)

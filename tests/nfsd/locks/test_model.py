@@ -25,8 +25,6 @@ async def world(cluster, autojump_clock, monkeypatch):
     """Lockers poll more slowly than usual, since that is what simulated time costs."""
     for name in ("LISTEN_S", "EAGER_S"):
         monkeypatch.setattr(f"qunfs.locks.recall_mailbox.{name}", 0.5)
-    for name in ("POLL_FIRST_S", "POLL_MAX_S"):
-        monkeypatch.setattr(f"qunfs.locks.claim_keeper.{name}", 0.5)
     monkeypatch.setattr("tests.nfsd.locks.servers.GRACE_S", GRACE_S)
     monkeypatch.setattr(os, "fsync", lambda _: None)
     monkeypatch.setattr("secrets.randbelow", Random(0).randrange)

@@ -34,7 +34,7 @@ def _planner(histories: Histories) -> Planner:
         for server, records in enumerate(by_server):
             vector = {server: bytes(MAC_BYTES * Q.n)}
             cache.note((obj,), (Shown(ReplicaHistory(records), b"?"),), 1 << server, vector)
-    return Planner(Q, cache, Identity(1, bytes(16)), trust, 100)
+    return Planner(Q, cache, Identity(1, bytes(16)), trust)
 
 
 def _plan(histories: Histories, wanted: Sequence[int], turn: int = 0) -> Plan:

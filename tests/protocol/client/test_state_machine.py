@@ -272,7 +272,7 @@ def test_a_proof_that_only_a_late_history_completes_is_none(late: bool) -> None:
     cache.note((A,), (Shown(taken, b"?"),), 0b001111, vectors)
     cache.note((B,), (Shown(taken, b"?"),), 0b001111, vectors)
     cache.note((B,), (Shown(liars, b"?"),), 0b100000, vectors)
-    planner = Planner(Q, cache, Identity(1, b"s" * 16), trust, 128)
+    planner = Planner(Q, cache, Identity(1, b"s" * 16), trust)
     argument = pack((b"entry", None))
     operation = Operation((A,), (LEDGER,), "ledger.append", 1, argument, Credentials(0, 0), 1, A, b"s" * 16, 1)
     assert (planner.method(operation, frozenset()) is None) is late

@@ -6,7 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from qunfs.admin.scan_reports import littering, littering_lines
+from qunfs.admin.scan_reports import _littering_lines, littering
+from qunfs.base._steps import text_of
 from qunfs.delegation.caching_client import Mode
 from qunfs.health.replicas import ClusterStatus
 from qunfs.objects.ids import FIRST_COUNTER, ROOT
@@ -166,7 +167,8 @@ def test_status_names_a_client_on_the_word_of_two_replicas_for_a_while(monkeypat
     assert named() == {}
     _taken(stage, WAYS["void"], range(500, 511), servers=(1,))
     assert named() == {LITTERER: 510}
-    assert littering_lines(cluster, named())[1].endswith("qunfs client remove c guest")
+    lines = _littering_lines(cluster, named(), lambda *steps: text_of(steps, cluster.directory))
+    assert lines[1].endswith("qunfs client remove c guest")
     stage.now += 86400
     assert named() == {}
 

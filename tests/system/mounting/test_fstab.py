@@ -98,7 +98,7 @@ def test_unsent_updates_are_told_of_although_the_table_names_the_cluster(
 ) -> None:
     machine.run("mount -t qunfs cluster mnt -o async_updates,client=client-4")
     assert "async_updates,show_source" in processes.arguments_of(server_of(system))
-    ask = "from pathlib import Path; from qunfs.cli import unsent; print(unsent.folder_named_at(Path('mnt')))"
+    ask = "from pathlib import Path; from qunfs.admin import mounts; print(mounts.folder_named_at(Path('mnt')))"
     assert machine.run(f'python -c "{ask}"') == f"{system.cluster.contents_directory('client-4')}\n"
 
 
