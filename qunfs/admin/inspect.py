@@ -22,6 +22,7 @@ from qunfs.protocol.model.lease import split_leases
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, QueryResult
 from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import OLDEST
 
 
 class ObjectReport(NamedTuple):
@@ -57,7 +58,9 @@ class _DirectQuerier:
         self._servers = [server for server in range(core.cluster.n) if server not in core.why_unreached()]
 
     async def ask(self, obj: int, method: str | None, argument: object = None) -> dict[int, QueryResult]:
-        wire = Operation((obj,), (type_of(obj),), method, 1, pack(argument), self._credentials).wire if method else b""
+        wire = b""
+        if method:
+            wire = Operation((obj,), (type_of(obj),), method, OLDEST, pack(argument), self._credentials).wire
         results: dict[int, QueryResult] = {}
 
         async def ask_one(server: int) -> None:

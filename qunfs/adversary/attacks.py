@@ -38,6 +38,7 @@ from qunfs.protocol.model.messages import (
 from qunfs.protocol.model.operation import SESSION_BYTES, Credentials, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 from qunfs.protocol.model.read_leases import TERM_S
 
@@ -68,6 +69,8 @@ class Attack:
     """Number of connections, which is rounded up to the same for each server.  Each round uses the next ones."""
     files: Sequence[int] = (ROOT,)
     """The files or directories to attack where a counter will not do."""
+    protocol = PROTOCOL
+    """The cluster's protocol.  Replicas run no update of another."""
 
     def __init__(self, client: int, quorums: QuorumSystem, target: int, chance: Random) -> None:
         self.client, self.quorums, self.target, self.chance = client, quorums, target, chance
@@ -143,7 +146,7 @@ class Attack:
         """Return a new operation that increments the target counter."""
         self._sequence += 1
         return Operation(
-            (self.target,), (COUNTER_TYPE,), "counter.increment", 1, pack(None), NOBODY,
+            (self.target,), (COUNTER_TYPE,), "counter.increment", self.protocol, pack(None), NOBODY,
             self.wall_ns, self.target, self._session, self._sequence,
         )  # fmt: skip
 
@@ -282,7 +285,8 @@ class HoardedLeases(Attack):
         enough = n - self.quorums.q + 1
         if self.wall_ns >= self._stay_until_ns:
             self._first_server += enough
-        reads = [Operation((obj,), (type_of(obj),), "attr.getattr", 1, pack(None), _READER) for obj in self.files]
+        call = ("attr.getattr", self.protocol, pack(None), _READER)
+        reads = [Operation((obj,), (type_of(obj),), *call) for obj in self.files]
         query = Query(tuple(QueryItem(read.objects, (b"",), read.wire) for read in reads))
         payloads = LeaseRenewal(0, self.wall_ns / 1e9).pack(), query.pack(self.next_number())
         return [((self._first_server + place) % n, payload) for place in range(enough) for payload in payloads]

@@ -150,6 +150,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         chance = Random(os.urandom(16))  # noqa: S311 - nothing is secret
         attack = KINDS[given.kind](cluster.client(given.client).index, cluster.quorums, given.target, chance)
         attack.files = given.files or attack.files
+        attack.protocol = cluster.protocol
         made = MalevolentClient(cluster, given.client, attack)
         stopping = StopSignals()
         stopping.listen()

@@ -20,7 +20,6 @@ from qunfs.cluster.times import DEFAULT_TIMES, Times, check_times
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
 
@@ -67,7 +66,7 @@ def create(
         identity = os.urandom(16)
         servers = tuple(_create_server(directory, identity, i, address) for i, address in enumerate(addresses))
         pinned = tuple(_create_client(directory, identity, i + 1, name) for i, name in enumerate(names))
-        cluster = Cluster(directory, identity, quorums, servers, pinned, genesis, times=times, protocol=PROTOCOL)
+        cluster = Cluster(directory, identity, quorums, servers, pinned, genesis, times=times)
         check_cards(cluster)
         if contents == "replicated":
             cluster = with_contents(cluster)

@@ -18,7 +18,7 @@ from qunfs.net.addresses import own_addresses
 from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
-from qunfs.protocol.model.protocol_numbers import FIRST
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica import admission
 
@@ -200,7 +200,7 @@ class Cluster:
     """Highest index of a removed client, if that exceeds the indexes of all current clients."""
     times: Times = DEFAULT_TIMES
     snapshots: Snapshots = NO_SNAPSHOTS
-    protocol: int = FIRST
+    protocol: int = PROTOCOL
     """The cluster's protocol number.  Servers send and store only its formats, even if they support a later one."""
     server_set: int = 1
     """Number of the set of servers that ``quorums`` and ``servers`` describe.  Each resize creates a new set."""

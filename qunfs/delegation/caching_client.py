@@ -197,7 +197,7 @@ class CachingClient(Client):
     def _gather(self, call: Call, blocks: dict[bytes, bytes] | None, appended: bytes) -> bytes | None:
         """Run an update on the local copies and queue it.  Return its answer, or None if it must go to the replicas."""
         copies, method = self.tenure.copies, self._context.registry.find(call.method, call.version)
-        member = as_member(call, self.wall_ns, self.tenure.lease, self._context.limits.protocol)
+        member = as_member(call, self.wall_ns, self._context.limits.protocol, self.tenure.lease)
         if method is None or _needs_replicas(call) or (blocks is None and _names_blocks(call)):
             return None
         views = copies.views(member.objects)

@@ -232,7 +232,8 @@ class Holder(CachingClient):
         has_lost_writes = self.has_lost_writes
         if has_lost_writes is None or not self.sender.spared:
             return False
-        return True in [has_lost_writes(obj) for obj in named_by(as_member(call, self.wall_ns))]
+        member = as_member(call, self.wall_ns, self._context.limits.protocol)
+        return True in [has_lost_writes(obj) for obj in named_by(member)]
 
     def _note_expected(self, request: _ForwardedRequest) -> None:
         """Record what cached copies that are due for revalidation would answer, to compare with the replicas."""

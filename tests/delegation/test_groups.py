@@ -9,8 +9,10 @@ from qunfs.protocol.client.update_batching import Group, as_member
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import MalformedMessage, NoRoom, OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.lease import new_lease
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import CHAIN, GROUP, Call, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from tests.support.delegation_calls import (
     FILE,
     NEIGHBOUR,
@@ -40,7 +42,7 @@ def client(stage: DelegationHarness) -> Actor:
 
 def _by_hand(method: str, *calls: Call, time: int = 0) -> Call:
     group = Group()
-    assert all(group.add(as_member(call, time), call.fresh) for call in calls)
+    assert all(group.add(as_member(call, time, DEFAULT_LIMITS.protocol), call.fresh) for call in calls)
     return group.call(method)
 
 
@@ -158,10 +160,10 @@ def test_a_groups_answer_is_bounded(client: Actor) -> None:
 
 
 def _wire(argument: bytes, method: str = GROUP, objects: tuple[int, ...] = (FILE,), **header: bytes) -> bytes:
-    return Operation(objects, ("attr",) * len(objects), method, 1, argument, USER, **header).wire
+    return Operation(objects, ("attr",) * len(objects), method, DEFAULT_LIMITS.protocol, argument, USER, **header).wire
 
 
-MEMBER = as_member(vain(FILE), 0).wire
+MEMBER = as_member(vain(FILE), 0, PROTOCOL).wire
 MALFORMED = {
     "no members": _wire(pack([])),
     "too many": _wire(pack([MEMBER] * 33)),

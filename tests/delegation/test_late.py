@@ -8,6 +8,7 @@ from qunfs.protocol.client.update_batching import Group, as_member
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import NoRoom, WrongType
 from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import GROUP, NO_ARGUMENT, TYPE_KEY, VOID, Call
 from tests.delegation.steps import killed_with, sent_after
 from tests.support.delegation_calls import (
@@ -63,7 +64,7 @@ def test_a_mount_takes_no_directory_of_its_making_that_it_fails_to_change(stage:
 
 def test_a_group_cannot_use_up_a_private_id_as_its_home(stage: DelegationHarness) -> None:
     group = Group()
-    group.add(as_member(chmod(ROOT, 0o777), stage.other.client.wall_ns), frozenset())
+    group.add(as_member(chmod(ROOT, 0o777), stage.other.client.wall_ns, DEFAULT_LIMITS.protocol), frozenset())
     call = group.call(GROUP)
     stage.other.end(stage.other.begin(replace(call, objects=(*call.objects, (OWN, "counter")), home=OWN)))
     assert Actor(stage, 1).do(MAKING).ok

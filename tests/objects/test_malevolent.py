@@ -67,7 +67,18 @@ object_sets = st.sets(st.sampled_from(IDS), min_size=1, max_size=5)
 def operation_of(method, argument, objects, cred, types=None):
     order = tuple(sorted(objects))
     kinds = types or tuple(map(type_of, order))
-    return Operation(order, kinds, method, 1, msgpack.packb(argument), cred, START_NS, order[0], b"\x07" * 16, 1)
+    return Operation(
+        order,
+        kinds,
+        method,
+        DEFAULT_LIMITS.protocol,
+        msgpack.packb(argument),
+        cred,
+        START_NS,
+        order[0],
+        b"\x07" * 16,
+        1,
+    )
 
 
 def attempt(state, operation):

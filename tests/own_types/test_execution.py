@@ -16,6 +16,7 @@ from qunfs.protocol.model.lease import is_lease_object
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import GROUP, VOID, Code, Credentials, Operation, Registry
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.execution import run_method, run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
 from tests.support import shelf
@@ -153,8 +154,8 @@ def test_a_method_runs_on_no_object_but_that_of_its_type_and_name(obj):
 def test_a_group_leaves_replicas_alike_whether_or_not_they_have_the_type():
     root = Credentials(0, 0)
     own = operation_of(shelf.put.commit, ["a"], Stored().trial(shelf.put, "a").pending)
-    members = (Operation((ROOT,), ("dir",), VOID, 1, pack(None), root), own)
-    group = Operation((ROOT, X), ("dir", OWN_TYPE), GROUP, 1, b"", root, home=ROOT, sequence=1, members=members)
+    members = (Operation((ROOT,), ("dir",), VOID, PROTOCOL, pack(None), root), own)
+    group = Operation((ROOT, X), ("dir", OWN_TYPE), GROUP, PROTOCOL, b"", root, home=ROOT, sequence=1, members=members)
     written = []
     for registry in (METHODS, Registry()):
         views = {ROOT: Stored().view, X: Stored().view}

@@ -310,7 +310,7 @@ class Rival:
             ids, wall_ns = (self.obj,), self.site.clock.wall_ns()
             method = "counter.increment"
             operation = Operation(
-                ids, ("counter",), method, 1, _NOTHING, _NOBODY, wall_ns, self.obj, session, self._sent
+                ids, ("counter",), method, PROTOCOL, _NOTHING, _NOBODY, wall_ns, self.obj, session, self._sent
             )
         request = Request(kind, self.number, session, operation, (view,))
         try:

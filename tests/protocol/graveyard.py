@@ -20,6 +20,7 @@ from qunfs.protocol.model.messages import Type, UpdateReply
 from qunfs.protocol.model.operation import Call, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.replica.reaping_rule import due_before, is_closed
 from qunfs.protocol.replica.state_machine import Origin, Send
@@ -77,7 +78,7 @@ class Graveyard(Harness):
         self.operations += 1
         ids, types = ids_and_types(call)
         session = self.operations.to_bytes(16, "big")
-        fields = (call.method, 1, call.argument, call.credentials, self.wall_ns, call.home, session, 1)
+        fields = (call.method, PROTOCOL, call.argument, call.credentials, self.wall_ns, call.home, session, 1)
         views = tuple(self.view(obj, servers) for obj in ids if obj not in leaving_out)
         return Request(Kind.METHOD, 1, session, Operation(ids, types, *fields, members=call.members), views, ())
 

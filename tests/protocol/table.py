@@ -24,6 +24,7 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.operation import Code, Context, ObjectView, Operation, Registry
 from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.state_machine import Origin
 from tests.simulation.scripted import Scripted
 from tests.support.harness import CREDENTIALS, RIGHTS
@@ -83,7 +84,7 @@ class Person:
         self._sequence += 1
         session = bytes([self.client]) * 16
         operation = Operation(
-            (OBJ,), (SUIT,), "suit.set", 1, pack(suit), CREDENTIALS, WALL_ORIGIN_NS, OBJ, session, self._sequence
+            (OBJ,), (SUIT,), "suit.set", PROTOCOL, pack(suit), CREDENTIALS, WALL_ORIGIN_NS, OBJ, session, self._sequence
         )
         prepared = self.planner.method(operation, frozenset())
         assert prepared is not None
@@ -107,7 +108,7 @@ class Person:
 
     def get(self) -> None:
         """Query its quorum."""
-        operation = Operation((OBJ,), (SUIT,), "suit.get", 1, pack(None), CREDENTIALS)
+        operation = Operation((OBJ,), (SUIT,), "suit.get", PROTOCOL, pack(None), CREDENTIALS)
         payload = Query((QueryItem((OBJ,), (b"",), operation.wire, want_auth=True),)).pack(7)
         for server in self.servers:
             (answer,) = self._world.deliver(server, Origin(False, self.client, 1), payload)

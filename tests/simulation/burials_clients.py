@@ -8,6 +8,7 @@ from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.errors import OutcomeUnknown, Removed
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet
 from qunfs.protocol.model.operation import GROUP, NO_SESSION, Call, Operation
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from tests.simulation.clients import CREDENTIALS, ClientNode
 from tests.simulation.journal import Done
 from tests.simulation.oracles import Violation
@@ -206,7 +207,7 @@ def _like(
     operation: Operation, method: str, argument: bytes, member_at: int = 0, members: tuple[Operation, ...] = ()
 ) -> Operation:
     """Another operation on the same objects; as a member of a group, if the time of that is given."""
-    fields = (operation.objects, (LEDGER,) * len(operation.objects), method, 1, argument, CREDENTIALS)
+    fields = (operation.objects, (LEDGER,) * len(operation.objects), method, PROTOCOL, argument, CREDENTIALS)
     if member_at:
         return Operation(*fields, member_at, operation.home, NO_SESSION, 0)
     numbered = (operation.client_time, operation.home, operation.session, operation.sequence)

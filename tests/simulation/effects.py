@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 TOLD: Final = "lies told: "
 EFFECTIVE: Final = "lies that took effect: "
 """How the names of the counters begin."""
+ROGUES_UPDATES: Final = "updates of rogues that a server accepted"
+"""A rogue's barriers take effect even if none of its updates does, so these are counted apart."""
 
 
 class Lie(bytes):
@@ -130,7 +132,10 @@ class Effects:
         """Around a server's step."""
         sign = SIGNS.get(lie.name, _is_awaited)
         before = sign(server, lie)
+        updates = server.replica.counters.get("method", 0)
         yield
+        if lie.name.startswith("rogue"):
+            self._seen[ROGUES_UPDATES] += server.replica.counters.get("method", 0) - updates
         if sign(server, lie) != before:
             self.took_effect(lie.name)
 

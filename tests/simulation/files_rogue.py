@@ -8,6 +8,7 @@ from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import is_directory, new_id, type_of
 from qunfs.protocol.model.operation import Credentials, Operation
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from tests.simulation.rogues import Rogue
 
 if TYPE_CHECKING:
@@ -110,4 +111,4 @@ def _operation(
 ) -> Operation:
     named = tuple(sorted(objects))
     types, credentials = tuple(map(type_of, named)), Credentials(0, 0)
-    return Operation(named, types, method, 1, pack(argument), credentials, time, home, session, sequence)
+    return Operation(named, types, method, PROTOCOL, pack(argument), credentials, time, home, session, sequence)

@@ -21,6 +21,7 @@ from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.client.update_batching import as_member
 from qunfs.protocol.model.errors import OperationGivenUp, QunfsError
 from qunfs.protocol.model.lease import LEASE_S
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Answer, Call
 from tests.simulation.clients import ClientNode
 from tests.simulation.files import CRED
@@ -110,7 +111,9 @@ class _Repeating(_Core):
     async def update(self, call: Call) -> bytes:
         holder = self._mount.holder()
         first = holder.backlog.entries[0]
-        holder.backlog.repeat(as_member(call, holder.wall_ns, first.member.lease), first.blocks or {})
+        holder.backlog.repeat(
+            as_member(call, holder.wall_ns, DEFAULT_LIMITS.protocol, first.member.lease), first.blocks or {}
+        )
         raise _Over
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.campaign import FAULTS, MODES
+from tests.simulation.effects import ROGUES_UPDATES
 from tests.simulation.oracles import Violation
 from tests.simulation.runner import Workers, complaint, run
 from tests.simulation.tally import Tally
@@ -73,6 +74,13 @@ def test_a_few_seeds(workers: Workers, mode: str) -> None:
     plans = [Plan(seed, 1, None, mode) for seed in range(2000, 2020)]
     plans += [Plan(seed, b, t, mode) for b, t in ((2, None), (1, 2)) for seed in range(2000, 2003)]
     _sound(workers, [*plans, *(Plan(seed, 1, None, mode, workload="files") for seed in range(2000, 2002))])
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("workload", ["ledgers", "files", "receipts", "disks", "burials", "siege", "volumes"])
+def test_the_updates_of_rogues_are_accepted(workload: str) -> None:
+    outcomes = (run(Plan(seed, 1, None, workload=workload)) for seed in range(2000, 2040))
+    assert any(outcome.seen.get(ROGUES_UPDATES) for outcome in outcomes)
 
 
 @pytest.mark.full(cases=["b=1,t=2"])

@@ -14,6 +14,7 @@ from qunfs.protocol.model.messages import Adopt, Query, QueryItem, ToServer, Vou
 from qunfs.protocol.model.operation import CHAIN, GROUP, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import number_untrusted
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.admission import Rights
 from qunfs.protocol.replica.state_machine import Send
 from tests.simulation.files import CRED
@@ -122,4 +123,4 @@ class ConfinedRogue(FilesRogue):
 
     def _call(self, method: str, objects: tuple[int, ...], argument: Any, **more: Any) -> Operation:
         named, now = tuple(sorted(set(objects))), self.world.clock.wall_ns()
-        return Operation(named, tuple(map(type_of, named)), method, 1, pack(argument), CRED, now, **more)
+        return Operation(named, tuple(map(type_of, named)), method, PROTOCOL, pack(argument), CRED, now, **more)

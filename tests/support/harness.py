@@ -16,8 +16,10 @@ from qunfs.protocol.client.state_machine import Client, Completion
 from qunfs.protocol.model.authenticator import Authenticator, column
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import Kind, ObjectHistorySet, ReplicaHistory
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import pack_update, pack_update_body
 from qunfs.protocol.model.operation import Call, Credentials, Operation, Registry
+from qunfs.protocol.model.protocol_numbers import version_in
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 from qunfs.protocol.replica.admission import Rights, Squash
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
@@ -255,7 +257,8 @@ class Harness:
         self.operations += 1
         ids, types = zip(*call.objects, strict=True)
         session = self.operations.to_bytes(16, "big")
-        return Operation(ids, types, call.method, 1, call.argument, call.credentials, time, ids[0], session, 1)
+        version = version_in(DEFAULT_LIMITS.protocol, call.version)
+        return Operation(ids, types, call.method, version, call.argument, call.credentials, time, ids[0], session, 1)
 
     def operation(self, objects: Sequence[int]) -> Operation:
         """Return a new operation that appends to the given ledger objects."""

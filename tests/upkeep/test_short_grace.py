@@ -18,6 +18,7 @@ from qunfs.objects.contents import COMMIT, FRESH_NS
 from qunfs.protocol.model.errors import WrongClock
 from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.scrubbing import Scrub
 from tests.support.clusters import temporary_replicas
@@ -110,5 +111,5 @@ def test_two_collectors_and_a_scrub_at_once_take_nothing_from_a_writer(hasty: Up
 
 @pytest.mark.parametrize("argument", [b"", b"\xc1", b"\x91" * 5000, *map(pack, [1, (), (b"root", "then"), (b"", 0)])])
 def test_a_commit_without_blocks_has_no_age(argument: bytes) -> None:
-    operation = Operation((9,), ("attr",), COMMIT, 1, argument, SUPERUSER, 5, 9, bytes(16), 1)
+    operation = Operation((9,), ("attr",), COMMIT, PROTOCOL, argument, SUPERUSER, 5, 9, bytes(16), 1)
     assert REGISTRY.age_ns(operation, 1 << 60) == 0

@@ -570,7 +570,7 @@ class Client:
         if call is None or work.has_asked or call.home != home or call.everyone or call.sequence or call.members:
             return False
         protocol = self._context.limits.protocol
-        joins = self._is_admitted(call) and group.add(as_member(call, self.wall_ns, protocol=protocol), call.fresh)
+        joins = self._is_admitted(call) and group.add(as_member(call, self.wall_ns, protocol), call.fresh)
         if joins and call.only_if is not None:
             group.conditions.append(call.only_if)
         return joins

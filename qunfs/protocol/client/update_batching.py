@@ -11,7 +11,7 @@ from qunfs.protocol.model.errors import NoRoom, OperationRefused, OutcomeUnknown
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import GROUP, MEMBERS_MAX, NO_SESSION, Call, Code, Operation, time_within
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocol_numbers import FIRST, protocol_of, version_in
+from qunfs.protocol.model.protocol_numbers import protocol_of, version_in
 
 _OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max - 1
 """Maximum number of objects in a group of updates.
@@ -24,7 +24,7 @@ BYTES_MAX: Final = DEFAULT_LIMITS.argument_bytes_max - _FRAMING_BYTES * (MEMBERS
 _LAST_ANSWERING: Final = int(Code.FAILED)
 
 
-def as_member(call: Call, wall_ns: int, lease: bytes = b"", protocol: int = FIRST) -> Operation:
+def as_member(call: Call, wall_ns: int, protocol: int, lease: bytes = b"") -> Operation:
     """Convert a call to an operation that can be a member of a group.
 
     A member has no session or sequence number, because the group has them.  ``lease`` overrides the call's own lease.

@@ -121,7 +121,7 @@ class Context:
         credentials: Credentials,
         client_time: int,
         lease: bytes = b"",
-        protocol: int = FIRST,
+        protocol: int = PROTOCOL,
     ) -> None:
         """Create a context.  ``client_time`` is the client's clock in nanoseconds since the epoch, or zero in queries.
 

@@ -6,7 +6,10 @@ CHANGELOG.md has the upgrade step.
 
 COMMANDS = {}
 KEYS = {}
-PYTHON = {}
+NEWEST = "a Cluster that a program constructs has the newest protocol, like one that it creates"
+PYTHON = {
+    f"{name}: protocol has another default": (NEWEST, "d604641e") for name in ("qunfs:Cluster", "qunfs.cluster:Cluster")
+}
 SCENARIO = {}
 
 

@@ -33,6 +33,7 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call, Operation
 from qunfs.protocol.model.parsing import number_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.acceptance import accept
 from qunfs.protocol.replica.object_sync import answer_sync
 from qunfs.protocol.replica.state_machine import Origin, Replica
@@ -246,7 +247,7 @@ def test_who_sends_what_a_client_s_request_waits_for_is_not_shunned_for_that(tmp
     accept(others, [ZERO_HISTORY], record, (ZERO,), [{b"k": b"v"}], b"done")
     history = others.history(A)
     macs = [column(Authenticator(i, made.pair_keys(i)).tags(A, history).vector, 0) for i in (1, 2, 3)]
-    operation = Operation((A,), ("file",), VOID, 1, NO_ARGUMENT, CREDENTIALS, time.time_ns(), A, bytes(16), 1)
+    operation = Operation((A,), ("file",), VOID, PROTOCOL, NO_ARGUMENT, CREDENTIALS, time.time_ns(), A, bytes(16), 1)
     request = Request(METHOD, 1, operation.session, operation, (ObjectHistorySet(A, ((history, 0b1110),)),))
     store = open_store(made.data_directory(0), {})
     service = Service(made, 0, store, "sync", _Stumbling)

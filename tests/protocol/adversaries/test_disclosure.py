@@ -277,7 +277,7 @@ def _asked(spy: Spy, item: QueryItem):
 
 
 def _read(spy: Spy, method: str, obj: int, at: bytes = b"") -> object:
-    wire = Operation((obj,), (type_of(obj),), method, 1, pack(None), GUEST).wire
+    wire = Operation((obj,), (type_of(obj),), method, PROTOCOL, pack(None), GUEST).wire
     return parse_answer(_asked(spy, QueryItem((obj,), (b"",), wire, at)).answer).result
 
 

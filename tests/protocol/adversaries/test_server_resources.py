@@ -21,6 +21,7 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.parsing import number_untrusted
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.acceptance import accept
 from qunfs.protocol.replica.state_machine import Origin
@@ -64,7 +65,7 @@ def test_one_question_does_not_take_all_the_time_of_a_server() -> None:
             before = record
         oldest += store.kept(obj)[-2].pack()
     store.checkpoint()
-    operation = Operation(objects, (LEDGER,) * 8, "ledger.fetch", 1, pack(None), CREDENTIALS)
+    operation = Operation(objects, (LEDGER,) * 8, "ledger.fetch", PROTOCOL, pack(None), CREDENTIALS)
     items = (QueryItem(objects, (b"",) * 8, operation.wire, oldest),) * 256
     replica.step(Origin(False, 1, 1), Query(items).pack(1), 0.0, world.clock.wall_ns())
     assert store.walked < 10_000, "some tenths of a second at most"

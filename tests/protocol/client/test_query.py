@@ -15,6 +15,7 @@ from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, ObjectHistorySet, ReplicaHistory, copy
 from qunfs.protocol.model.messages import QueryReply, QueryResult, Shown
 from qunfs.protocol.model.operation import Call, Code, Operation
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import threshold
 from tests.support.harness import CREDENTIALS
 from tests.support.ledgers import LEDGER, SIMULATED, pack
@@ -139,7 +140,7 @@ def test_versions_that_no_quorum_holds_together_are_read_twice() -> None:
     fetch = SIMULATED.find("ledger.fetch", 1)
     assert fetch is not None
     call = Call("ledger.fetch", ((O, LEDGER), (P, LEDGER)), pack(None), CREDENTIALS)
-    item = Item(call, fetch, Operation((O, P), (LEDGER, LEDGER), call.method, 1, call.argument, CREDENTIALS))
+    item = Item(call, fetch, Operation((O, P), (LEDGER, LEDGER), call.method, PROTOCOL, call.argument, CREDENTIALS))
     _judged(item)
     assert item.result is None
     assert item.at is None
@@ -154,7 +155,7 @@ def test_a_quorum_that_agrees_is_read_twice() -> None:
     fetch = SIMULATED.find("ledger.fetch", 1)
     assert fetch is not None
     call = Call("ledger.fetch", ((O, LEDGER), (P, LEDGER)), pack(None), CREDENTIALS)
-    item = Item(call, fetch, Operation((O, P), (LEDGER, LEDGER), call.method, 1, call.argument, CREDENTIALS))
+    item = Item(call, fetch, Operation((O, P), (LEDGER, LEDGER), call.method, PROTOCOL, call.argument, CREDENTIALS))
     for done in (False, True):
         query_round = QueryRound(Q, HistoryCache(Q, Trust(Q)), [item], range(6), None, False, 100)
         reply = QueryReply(

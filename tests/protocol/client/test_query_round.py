@@ -17,6 +17,7 @@ from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, ZERO_TIMESTAMP, Kin
 from qunfs.protocol.model.messages import Query, QueryReply, QueryResult, Shown
 from qunfs.protocol.model.operation import Call, Code, Operation
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import threshold
 from tests.simulation.scripted import Scripted
 from tests.support.harness import CREDENTIALS
@@ -31,7 +32,7 @@ def _item() -> Item:
     fetch = SIMULATED.find("ledger.fetch", 1)
     assert fetch is not None
     call = Call("ledger.fetch", ((OBJ, LEDGER),), pack(None), CREDENTIALS, large=True)
-    return Item(call, fetch, Operation((OBJ,), (LEDGER,), call.method, 1, call.argument, CREDENTIALS))
+    return Item(call, fetch, Operation((OBJ,), (LEDGER,), call.method, PROTOCOL, call.argument, CREDENTIALS))
 
 
 def _cache() -> HistoryCache:

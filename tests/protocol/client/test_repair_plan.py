@@ -9,6 +9,7 @@ from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.history import ZERO, Candidate, Kind, ReplicaHistory
 from qunfs.protocol.model.messages import Shown
 from qunfs.protocol.model.operation import Operation
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import threshold
 from tests.simulation.scripted import A, B
 from tests.support.harness import CREDENTIALS
@@ -127,7 +128,7 @@ def test_a_sibling_that_has_another_candidate_goes_first() -> None:
 
 
 def _append() -> Operation:
-    return Operation((A,), (LEDGER,), "ledger.append", 1, pack((b"x", None)), CREDENTIALS, 1, A, bytes(16), 1)
+    return Operation((A,), (LEDGER,), "ledger.append", PROTOCOL, pack((b"x", None)), CREDENTIALS, 1, A, bytes(16), 1)
 
 
 def test_proofs_pool_over_all_replies() -> None:

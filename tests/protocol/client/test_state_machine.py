@@ -11,6 +11,7 @@ from qunfs.protocol.client.update_round import Outcome, _note_complaints
 from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Kind, ReplicaHistory
 from qunfs.protocol.model.messages import Culled, QueryReply, QueryResult, Shown, Status, UpdateReply
 from qunfs.protocol.model.operation import Code, Credentials, Operation
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import servers_of
 from tests.protocol.rounds import RECORD, RIVAL, TAKEN, Q, Round, new_client
 from tests.protocol.talk import Talk
@@ -274,7 +275,7 @@ def test_a_proof_that_only_a_late_history_completes_is_none(late: bool) -> None:
     cache.note((B,), (Shown(liars, b"?"),), 0b100000, vectors)
     planner = Planner(Q, cache, Identity(1, b"s" * 16), trust)
     argument = pack((b"entry", None))
-    operation = Operation((A,), (LEDGER,), "ledger.append", 1, argument, Credentials(0, 0), 1, A, b"s" * 16, 1)
+    operation = Operation((A,), (LEDGER,), "ledger.append", PROTOCOL, argument, Credentials(0, 0), 1, A, b"s" * 16, 1)
     assert (planner.method(operation, frozenset()) is None) is late
 
 

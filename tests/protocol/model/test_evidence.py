@@ -20,6 +20,7 @@ from qunfs.protocol.model.messages import (
     rows_digest,
 )
 from qunfs.protocol.model.operation import Call, Code, Operation
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import servers_of, threshold
 from qunfs.protocol.replica.object_sync import Synchroniser
 from qunfs.protocol.store.interface import MemoryRows
@@ -136,7 +137,7 @@ def _queried(*told: tuple[ReplicaHistory, Code, bytes], large: bool = False, quo
     fetch = SIMULATED.find("ledger.fetch", 1)
     assert fetch is not None
     call = Call("ledger.fetch", ((A, LEDGER),), pack(None), CREDENTIALS, large=large)
-    item = Item(call, fetch, Operation((A,), (LEDGER,), call.method, 1, call.argument, CREDENTIALS))
+    item = Item(call, fetch, Operation((A,), (LEDGER,), call.method, PROTOCOL, call.argument, CREDENTIALS))
     cache = HistoryCache(quorums, Trust(quorums))
     query_round = QueryRound(quorums, cache, [item], range(quorums.n), 0 if large else None, False, 100)
     for server, (history, code, answer) in enumerate(told):

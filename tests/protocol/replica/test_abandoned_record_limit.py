@@ -14,6 +14,7 @@ from qunfs.objects.ids import FIRST_COUNTER, ROOT
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet
 from qunfs.protocol.model.lease import OPEN, new_lease, object_of
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Operation
 from qunfs.protocol.replica import abandoned_record_limit
 from qunfs.protocol.replica.state_machine import Origin
@@ -36,7 +37,9 @@ def _small_allowance(monkeypatch):
 
 def _update(stage, obj, method=VOID, kind="attr", lease=b""):
     session = obj.to_bytes(16)
-    operation = Operation((obj,), (kind,), method, 1, NO_ARGUMENT, USER, stage.wall_ns, obj, session, 1, lease=lease)
+    operation = Operation(
+        (obj,), (kind,), method, DEFAULT_LIMITS.protocol, NO_ARGUMENT, USER, stage.wall_ns, obj, session, 1, lease=lease
+    )
     return Request(Kind.METHOD, LITTERER, session, operation, (ObjectHistorySet(obj, ()),))
 
 

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from qunfs.protocol.model.history import Kind
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import IN_TURNS, QUEUE_UP, AskTurns, Enqueue, JointEnqueue, Status
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.protocol_numbers import QUEUES
@@ -341,4 +342,5 @@ def test_old_clusters_servers_and_unknown_clients_get_no_place(origin, protocol)
     site = Site()
     site.replica.limits = replace(site.replica.limits, protocol=protocol)
     assert site.join(origin, (1 << 64) - 1, hold_ms=(1 << 64) - 1) == [(origin, b"")]
+    site.replica.limits = DEFAULT_LIMITS
     assert site.update(TWO)[0].status is Status.ACCEPTED

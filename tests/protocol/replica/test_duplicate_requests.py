@@ -55,8 +55,8 @@ class Home:
     def __init__(self):
         self.view = Overlay(MemoryRows(), b"", {})
 
-    def run(self, session, time, client=1, sequence=1, version=1, **more):
-        call = ((COUNTER,), ("counter",), INCREMENT.method, version, pack(None), USER)
+    def run(self, session, time, client=1, sequence=1, version=0, **more):
+        call = ((COUNTER,), ("counter",), INCREMENT.method, version or DEFAULT_LIMITS.protocol, pack(None), USER)
         wire = Operation(*call, START + time, COUNTER, session.to_bytes(16), sequence, **more).wire
         method, operation = REGISTRY.find(INCREMENT.method, 1), parse_operation_untrusted(wire)
         run = run_update(method, operation, client, 1, {COUNTER: self.view}, DEFAULT_LIMITS, REGISTRY)

@@ -8,6 +8,7 @@ from qunfs.protocol.model.history import ZERO_TIMESTAMP, Kind, LogicalTimestamp
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Status
 from qunfs.protocol.model.operation import Code, Method, Operation
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.duplicate_requests import CLIENT_BYTES_MAX, ENTRY_BYTES_MIN
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
 from qunfs.protocol.store.interface import MemoryRows, Overlay
@@ -46,7 +47,7 @@ class Objects:
         return execution
 
     def ledger(self, obj: int) -> list[bytes]:
-        operation = Operation((obj,), ("ledger",), "ledger.fetch", 1, pack(None), CREDENTIALS)
+        operation = Operation((obj,), ("ledger",), "ledger.fetch", PROTOCOL, pack(None), CREDENTIALS)
         execution = run_query(_method(operation), operation, self.views((obj,)))
         assert execution.code is Code.OK
         return list(unpack(execution.answer)[0])
@@ -64,7 +65,7 @@ def _append(name: bytes, sequence: int, objects: tuple[int, ...] = (A,), session
         objects,
         kinds,
         "ledger.append",
-        1,
+        PROTOCOL,
         pack((name, None)),
         CREDENTIALS,
         0,

@@ -11,6 +11,7 @@ from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.update_batching import Group, as_member
 from qunfs.protocol.model.errors import MalformedMessage, NoRoom, OutcomeUnknown
 from qunfs.protocol.model.history import Kind, ReplicaHistory, method
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import TOMBSTONE, Recall, Status
 from qunfs.protocol.model.operation import CHAIN, GROUP, VOID, Call, Code
 from qunfs.protocol.model.quorum import threshold
@@ -42,7 +43,7 @@ def yard() -> Graveyard:
 def together(yard: Graveyard, kind: str, *calls: Call) -> Call:
     group = Group()
     for one in calls:
-        assert group.add(as_member(one, yard.wall_ns), one.fresh)
+        assert group.add(as_member(one, yard.wall_ns, DEFAULT_LIMITS.protocol), one.fresh)
     return group.call(kind)
 
 

@@ -31,6 +31,7 @@ from qunfs.protocol.model.errors import OperationRefused, QunfsError
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.messages import StatusReply
 from qunfs.protocol.model.operation import NO_SESSION, SESSION_BYTES, Answer, Call, Code, Operation
+from qunfs.protocol.model.protocol_numbers import PROTOCOL, version_in
 
 PATIENCE_S: Final = 1.0
 """Initial timeout after which a request is resent to all replicas.  It doubles with each retry."""
@@ -259,8 +260,9 @@ class PbftClient:
     def _operation(self, call: Call, client_time: int, home: int, session: bytes, sequence: int) -> Operation:
         objects = call.objects if len(call.objects) == 1 else tuple(sorted(call.objects))
         ids, types = zip(*objects, strict=True)
+        version = version_in(PROTOCOL, call.version)
         return Operation(
-            ids, types, call.method, call.version, call.argument, call.credentials, client_time, home, session, sequence
+            ids, types, call.method, version, call.argument, call.credentials, client_time, home, session, sequence
         )
 
     def _begin(self, operations: list[Operation], home: int, now: float) -> _Submission:

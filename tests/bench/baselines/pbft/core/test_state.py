@@ -9,6 +9,7 @@ from qunfs.bench.baselines.pbft.core.messages import Entry, pack_batch, pack_bun
 from qunfs.bench.baselines.pbft.core.state import ServiceState
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.operation import Code, Credentials, Operation
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.server.disk_rows import DiskRows
 
@@ -18,7 +19,7 @@ SESSION = b"s" * 16
 def operation(obj: int, sequence: int, step: object = None, session: bytes = SESSION, home: int | None = None) -> bytes:
     home = obj if home is None else home
     argument = msgpack.packb(step)
-    names = ((obj,), ("counter",), "counter.increment", 1)
+    names = ((obj,), ("counter",), "counter.increment", PROTOCOL)
     return Operation(*names, argument, Credentials(0, 0), 0, home, session, sequence).wire
 
 
