@@ -84,15 +84,15 @@ class RunningReleases:
         return {"protocol": self.protocol, "unfinished": unfinished, "servers": servers, "clients": clients}
 
 
-def _describe_conversion(status: ClusterStatus) -> str:
+def describe_conversion(status: ClusterStatus) -> str:
     """Say how much free space the servers need to add checksums, or return "" if all that reply have them."""
     needs = {server: needed for server, one in status.replicas.items() if (needed := one.count("conversion_bytes"))}
     if not needs:
         return ""
     short = [server for server, needed in needs.items() if status.replicas[server].count("bytes_free") < needed]
     return (
-        f"the finished upgrade adds checksums to the database of {named('server', list(needs))}; for the copy that "
-        f"this makes, each needs up to {size(int(max(needs.values())))} of free space"
+        f"checksums are being added to the database of {named('server', list(needs))}; for the copy that this makes, "
+        f"each needs up to {size(int(max(needs.values())))} of free space"
         + (f". Free space for {named('server', short)}, or the checksums wait" if short else "")
     )
 

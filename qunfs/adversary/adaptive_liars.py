@@ -24,6 +24,7 @@ from qunfs.protocol.model.messages import (
     Update,
     UpdateReply,
 )
+from qunfs.protocol.replica.contention_queue import Waiter
 from qunfs.protocol.replica.state_machine import Origin, Send
 
 AHEAD: Final = 1000
@@ -153,8 +154,13 @@ class AlternatingTactics(AdaptiveLiar):
 class EarlyCalls(AdaptiveLiar):
     """A replica that sends every update to the queue with a false ticket, and calls every waiter at once."""
 
-    def _has_queue(self, objects: tuple[int, ...]) -> bool:
-        return not self._lying and super()._has_queue(objects)
+    def _enqueue(
+        self, origin: Origin, number: int, message: Enqueue, now: float, tickets: tuple[int, ...] = ()
+    ) -> None:
+        if self._lying and message.hold_ms:
+            self._queue.to_call.append(Waiter(origin, origin.principal, number, message, tickets))
+        else:
+            super()._enqueue(origin, number, message, now, tickets)
 
     def attack(self, reply: Reply, objects: Objects) -> Reply:  # noqa: ARG002 - as the others
         if isinstance(reply, QueryReply):  # A call claims that many waiters were served first.

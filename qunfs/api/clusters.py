@@ -9,6 +9,7 @@ from qunfs.admin.servers import has_lost_data, of_this_machine, start, start_upk
 from qunfs.block_server.supervisor import require_running
 from qunfs.cluster import Cluster, fork_check, load
 from qunfs.host import systemd_units
+from qunfs.net.version_negotiation import require_spoken
 from qunfs.own_types.installed import install
 from qunfs.own_types.object_type import ObjectType
 from qunfs.protocol.model.errors import LocalError
@@ -36,6 +37,7 @@ def start_cluster(
     if not all(isinstance(kind, ObjectType) for kind in kinds):
         raise TypeError("types takes instances of qunfs.ObjectType")
     loaded = fork_check.checked(load(as_cluster(cluster).directory))
+    require_spoken(loaded.protocol, str(loaded.directory))
     here, running = of_this_machine(loaded)
     missing = [server for server in here if server not in running]
     install(loaded, here, running, kinds)

@@ -136,7 +136,7 @@ class PaperBenchmarkSuite:
 
     def _contention(self, on_step: Tell) -> None:
         with (
-            contention.without_queue(CONTENTION_FAULTS, self.durability, self.place, on_step) as system,
+            contention.temporary_cluster(CONTENTION_FAULTS, self.durability, self.place, on_step) as system,
             observed(system) as servers,
         ):
             on_step("contending clients")

@@ -50,7 +50,6 @@ from qunfs.health.view import ClusterView, ResizeStage
 from qunfs.host import mounts
 from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.evidence import Ground
-from qunfs.protocol.model.protocol_numbers import _CHECKSUMS
 from qunfs.protocol.model.quorum import mask_of
 
 _UNWRAPPED: Final = (Code.MOUNT_KILLED, Code.RESIZE_PAUSED, Code.RESIZE_RUNNING, Code.RESIZE_UNFINISHED)
@@ -233,7 +232,7 @@ def _print_space(status: ClusterStatus) -> None:
         if one.rewrite_percent is not None:
             tell(f"replica {server} is rewriting its database: {one.rewrite_percent}% done")
         elif one.rewrite_failure is not None:
-            is_converting = one.count("conversion_bytes") and one.protocol >= _CHECKSUMS
+            is_converting = one.count("conversion_bytes")
             purpose = "add checksums to its database" if is_converting else "give disk space back"
             tell(f"replica {server} could not {purpose}: {one.rewrite_failure}")
 

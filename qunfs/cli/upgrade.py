@@ -85,7 +85,7 @@ def upgrade(
 
 
 def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
-    from qunfs.admin.upgrade import RunningReleases, _describe_conversion, next_step
+    from qunfs.admin.upgrade import RunningReleases, describe_conversion, next_step
     from qunfs.cli.text_layout import columns, tell, tell_whole
     from qunfs.health import stop_safety
     from qunfs.health.collect import collect_servers
@@ -113,7 +113,7 @@ def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
         tell_whole(f"no server may stop now: {obstacle}")
     else:
         print("the next server may stop" + ("" if cluster.t else ", but with t = 0 operations wait until it is back"))
-    if conversion := _describe_conversion(now.status):
+    if conversion := describe_conversion(now.status):
         tell_whole(conversion)
     tell_whole(f"next step: {step}")
 
@@ -139,21 +139,30 @@ def _restart(
 
 
 def _finish(cluster: "Cluster", client: str | None, force: bool) -> None:
-    from qunfs.admin.upgrade import _describe_conversion, require_may_finish
+    from qunfs.admin.upgrade import require_may_finish
     from qunfs.cli.config_changes import RECONNECT_SECONDS, take_over, tell_others
     from qunfs.cluster import config_updates
-    from qunfs.health.direct_queries import keys_here, status_as
     from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 
     if warning := require_may_finish(cluster, client, force):
         say(warning)
-    if cluster.protocol >= OLDEST:
-        status = status_as(cluster, keys_here(cluster, client), range(cluster.n))
-        if conversion := _describe_conversion(status):
-            say(conversion)
     finished = config_updates.raise_protocol(cluster.directory)
     since = "already" if cluster.protocol == PROTOCOL else f"from version {finished.version} of cluster.toml on"
     say(f"the cluster has protocol {PROTOCOL} {since}, which is the newest that this program speaks")
+    if cluster.protocol < OLDEST:
+        _tell_to_start(finished)
+        return
     if cluster.protocol < PROTOCOL:
         say("after the servers, bring that file to the clients' machines")
     tell_others(finished, take_over(finished, RECONNECT_SECONDS))
+
+
+def _tell_to_start(finished: "Cluster") -> None:
+    """Print the steps that remain after the upgrade of a stopped cluster."""
+    from qunfs.cli.config_changes import tell_to_accept
+
+    if finished.uses_cards:
+        tell_to_accept(finished)
+    else:
+        say(f"bring {finished.directory / 'cluster.toml'} to the other machines of the cluster, if it has any")
+    say(f"then start the servers, on each of their machines: qunfs up {shlex.quote(str(finished.directory))}")

@@ -36,7 +36,7 @@ from qunfs.cluster.tables import REMEDY, ConfigTable
 from qunfs.cluster.times import TIME_KEYS, Times
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.protocol_numbers import FIRST, PROTOCOL, PROTOCOL_END, RESIZING, SHARING
+from qunfs.protocol.model.protocol_numbers import FIRST, PROTOCOL, PROTOCOL_END
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums
 
@@ -44,6 +44,8 @@ FORMAT: Final = 1
 """The version of cluster.toml's layout."""
 FORMAT_REPLICATED: Final = 2
 """Layout version with replicated contents.  It makes older programs, which lack that feature, refuse the file."""
+_SETS_SINCE: Final = 13
+"""The first protocol whose cluster.toml may have the settings ``server_set`` and ``resize``."""
 CONTENTS: Final = ("local", "replicated")
 BYTES_MAX: Final = 2**63 - 1
 INDEX_MAX: Final = 2**32 - 1
@@ -126,7 +128,7 @@ def _cluster_of(top: ConfigTable, stamp: Stamp | None) -> Cluster:
     servers = _load_servers(top, replicated)
     quorums = top.quorums(len(servers))
     root = top.table("genesis")
-    has_sets = protocol >= RESIZING  # Older protocols treat server_set and resize as a user's annotations.
+    has_sets = protocol >= _SETS_SINCE  # Older protocols treat server_set and resize as a user's annotations.
     server_set = top.integer("server_set", 1, VERSION_MAX) if has_sets and top.has("server_set") else 1
     old = ServerSet(server_set, quorums, servers)
     cluster = Cluster(
@@ -134,7 +136,7 @@ def _cluster_of(top: ConfigTable, stamp: Stamp | None) -> Cluster:
         identity=top.hexadecimal("identity", 16),
         quorums=quorums,
         servers=servers,
-        clients=_load_clients(top, protocol),
+        clients=_load_clients(top),
         genesis=Genesis(
             uid=root.integer("uid", 0, ID_MAX),
             gid=root.integer("gid", 0, ID_MAX),
@@ -245,7 +247,7 @@ def _load_servers(top: ConfigTable, replicated: bool) -> tuple[Server, ...]:
     return tuple(servers)
 
 
-def _load_clients(top: ConfigTable, protocol: int) -> tuple[Client, ...]:
+def _load_clients(top: ConfigTable) -> tuple[Client, ...]:
     clients: list[Client] = []
     for table in top.tables("client", CLIENTS_MAX):
         client = Client(
@@ -259,11 +261,6 @@ def _load_clients(top: ConfigTable, protocol: int) -> tuple[Client, ...]:
             quota_bytes=table.size("quota_bytes", BYTES_MAX) if table.has("quota_bytes") else None,
             volume=table.integer("volume", 1 << 62, (1 << 63) - 1) if table.has("volume") else 0,
         )
-        if client.volume and protocol < SHARING:  # An older release would ignore the key, and confine nobody.
-            raise LocalError(
-                f"{top.path}: client {client.name} has a volume, which needs protocol {SHARING}, not {protocol}; "
-                "restore the newer file, or delete that client from this one"
-            )
         if any(client.name == other.name or client.index == other.index for other in clients):
             raise table.error("name", "unique among the clients, as must its index")
         clients.append(client)

@@ -34,7 +34,6 @@ from qunfs.protocol.model.lease import (
 )
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocol_numbers import HEARTBEATS
 
 CHECK_S: Final = 0.2
 """Interval at which the holder checks whether its lease was recalled.  A recalling client waits about this long."""
@@ -144,14 +143,12 @@ class LeaseLifecycle:
                 return
             self._follow(row)
 
-    def heartbeat_due(self) -> float | None:
-        """Return when a holder with queued updates sends its next heartbeat, or None if the protocol has none.
+    def heartbeat_due(self) -> float:
+        """Return when a holder with queued updates sends its next heartbeat.
 
         Each renewal of the lease postpones the heartbeat, and renewals stop only when another client waits.  So a
         holder that is near the replicas and has no contention sends none.
         """
-        if self._context.limits.protocol < HEARTBEATS:
-            return None
         return max(self._checked, self._heartbeat_sent) + HEARTBEAT_S
 
     def heartbeat(self, lease: bytes, credentials: Credentials) -> Running:
@@ -161,7 +158,7 @@ class LeaseLifecycle:
         """
         self._heartbeat_sent = self._context.now()
         self._context.counters["heartbeats"] += 1
-        call = replace(self._call(HEARTBEAT, lease), credentials=credentials, version=HEARTBEATS)
+        call = replace(self._call(HEARTBEAT, lease), credentials=credentials)
         row: LeaseRow = yield from self._update(call)
         if self.owed and (row.stage is WriteBackStage.ASKED or row.state == LeaseState.RECALLED):
             now = self._context.now()  # No client can have been waiting since before the last renewal.

@@ -19,6 +19,7 @@ from qunfs.protocol.client.update_batching import Group
 from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
 from qunfs.protocol.model.operation import CHAIN, Call, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import OLDEST, is_outdated
 
 _UPDATE: Final = 0
 _SENDING: Final = 1
@@ -149,7 +150,7 @@ class Backlog:
         elif fields[0] == _BARRED:
             self._bar(fields[1])
         else:
-            self._leave(fields[1], parse_operation_untrusted(fields[2]) if fields[2] else None)
+            self._leave(fields[1], _parsed(fields[2]) if fields[2] else None)
 
     def add(self, entry: Entry, n: int) -> bool:
         """Journal and queue an update for a cluster of ``n`` servers.  Return False if the journal write fails."""
@@ -319,8 +320,31 @@ def _call_of(group: Group, sending: _ChainInFlight, is_first_try: bool) -> Call:
     return replace(call, objects=objects, home=home, since=since, is_first_try=is_first_try)
 
 
+def _parsed(wire: bytes) -> Operation:
+    """Parse a journal's update, and raise its protocol if that is outdated, since replicas would never admit it.
+
+    A chain that is sent again is recognised by its session and sequence number, so it still runs only once.
+    """
+    old = parse_operation_untrusted(wire)
+    if not is_outdated(old.version):
+        return old
+    return Operation(
+        old.objects,
+        old.types,
+        old.method,
+        OLDEST,
+        old.argument,
+        old.credentials,
+        old.client_time,
+        old.home,
+        lease=old.lease,
+        stake=old.stake,
+        nonce=old.nonce,
+    )
+
+
 def _entry_of(fields: list[Any]) -> Entry:
-    entry = Entry(parse_operation_untrusted(fields[1]), frozenset(fields[2]), b"", 0.0)
+    entry = Entry(_parsed(fields[1]), frozenset(fields[2]), b"", 0.0)
     entry.mtime = fields[3] if len(fields) > 3 else None
     if fields[0] == _COMMIT:
         entry.carry(fields[4], fields[5] if len(fields) > 5 else b"")

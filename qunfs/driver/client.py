@@ -90,6 +90,10 @@ class QuClient(ClientNetworkDriver[Client]):
         """Give this whole process the replicas' time once they refuse its own, instead of raising WrongClock."""
         self._client.follow_clocks(use_time_of_replicas)
 
+    def stay_out_of_queue(self) -> None:
+        """Back off after a lost race, as in the paper, instead of waiting in the replicas' queue."""
+        self._client.stay_out_of_queue()
+
     @property
     def volume(self) -> int:
         """Id of the top directory of the volume to which the client is confined, or 0."""
@@ -135,9 +139,9 @@ class QuClient(ClientNetworkDriver[Client]):
         self._client.wall_ns = WALL.now()
         return bool(await self._finish(self._client.submit_lease_flush(credentials, lease, time.monotonic())))
 
-    async def watch(self, obj: int, name: bytes) -> bool:
-        """Wait until a lock claim has probably stopped waiting, or 20 s.  Return False if the replicas cannot tell."""
-        return bool(await self._finish(self._client.submit_watch(Watch(obj, name), time.monotonic()), is_short=False))
+    async def watch(self, obj: int, name: bytes) -> None:
+        """Wait until a lock claim has probably stopped waiting, or 20 s."""
+        await self._finish(self._client.submit_watch(Watch(obj, name), time.monotonic()), is_short=False)
 
     def fastest_query_s(self) -> float:
         """Return the duration of the fastest recent query to the replicas, or 0 before the first.

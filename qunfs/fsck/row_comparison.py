@@ -17,7 +17,7 @@ from qunfs.protocol.model.lease import split_leases
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, QueryResult
 from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocol_numbers import MIRRORS
+from qunfs.protocol.model.protocol_numbers import OLDEST
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 from qunfs.scan.histories import PATIENCE_S, TOGETHER, Replicas
 from qunfs.scan.walk import SUPERUSER
@@ -78,7 +78,7 @@ class RowComparison:
     async def _ask(self, pages: Sequence[_Page]) -> dict[int, Sequence[QueryResult]]:
         items, replies = [], dict[int, Sequence[QueryResult]]()
         for obj, start in pages:
-            operation = Operation((obj,), ("",), READ_NAMESPACE, MIRRORS, pack((start, 0)), SUPERUSER)
+            operation = Operation((obj,), ("",), READ_NAMESPACE, OLDEST, pack((start, 0)), SUPERUSER)
             items.append(QueryItem((obj,), (b"",), operation.wire))
 
         async def ask(server: int) -> None:

@@ -145,7 +145,8 @@ class ClaimClient:
             return False
         self._watches += 1
         try:
-            return bool(await self._watch(obj, claim.name))
+            await self._watch(obj, claim.name)
+            return True
         finally:
             self._watches -= 1
 

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Any, Final, Literal, NamedTuple
 
 from qunfs.net._causes import STRANGER
-from qunfs.net.version_negotiation import PeerVersions, caller_untrusted, name_to_call
+from qunfs.net.version_negotiation import PeerVersions, caller_untrusted, name_to_call, require_spoken
 from qunfs.protocol.model.errors import LocalError, MalformedMessage
-from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 
 _READ_BYTES: Final = 16 * 1024
 """Maximum plaintext of one TLS record (RFC 8446 section 5.1).  SSL_read never returns more at once."""
@@ -88,12 +88,7 @@ def make_contexts(identity: TlsIdentity, peers: PeerDirectory) -> tuple[ssl.SSLC
 
     Raises LocalError if our certificate or key is unusable, or this release no longer supports the cluster's protocol.
     """
-    if peers.protocol < OLDEST:
-        raise LocalError(
-            f"cluster.toml has protocol {peers.protocol}, and this program is too new for that: bring the newest file "
-            f"here; if it is the newest, first upgrade to a release with protocol {peers.protocol + 1}, or stop all "
-            "servers and run: qunfs upgrade DIR --finish --force"
-        )
+    require_spoken(peers.protocol)
     dialling = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     dialling.check_hostname = False
     accepting = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)

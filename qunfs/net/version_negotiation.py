@@ -5,11 +5,12 @@ The server sends its own in the greeting.  Neither format may ever change, becau
 """
 
 import re
+import shlex
 from typing import Final, NamedTuple
 
 from qunfs.base import release
 from qunfs.net._causes import OTHER_PROTOCOL
-from qunfs.protocol.model.errors import MalformedMessage
+from qunfs.protocol.model.errors import LocalError, MalformedMessage
 from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
 
 RELEASE: Final = release.version()
@@ -43,6 +44,16 @@ def caller_untrusted(name: str) -> PeerVersions | None:
         if found is None
         else PeerVersions(int(found[1]), int(found[2] or 0), (found[3] or "").replace("-", "+", 1))
     )
+
+
+def require_spoken(protocol: int, directory: str = "DIR") -> None:
+    """Raise LocalError if the protocol in the cluster.toml of ``directory`` is too old for this release."""
+    if protocol < OLDEST:
+        raise LocalError(
+            f"cluster.toml has protocol {protocol}, and this program is too new for that. If the cluster has been "
+            "upgraded, bring its newest cluster.toml here. Otherwise stop all its servers and clients, and run, with "
+            f"no way back: qunfs upgrade {shlex.quote(directory)} --finish --force"
+        )
 
 
 def greeting(protocol: int, local: bool) -> bytes:

@@ -18,7 +18,6 @@ from qunfs.nfs.types import (
 from qunfs.objects.codes import XATTR_BYTES_MAX, XATTR_NAME_MAX
 from qunfs.objects.volumes import MAKE
 from qunfs.protocol.model.operation import Credentials
-from qunfs.protocol.model.protocol_numbers import SHARING
 
 _XATTR_NAME_END: Final = XATTR_NAME_MAX + 1
 _XATTR_BYTES_END: Final = XATTR_BYTES_MAX + 1
@@ -45,7 +44,7 @@ class AttributeProcedures(Procedures):
 
     async def make_volume(self, cred: Credentials, dir: nfs_fh3) -> SETATTR3res:
         """Turn an empty directory into a volume.  The cluster must have finished its upgrade to protocol 14."""
-        reply = await self._update(cred, MAKE, (dir,), None, home=dir, version=SHARING)
+        reply = await self._update(cred, MAKE, (dir,), None, home=dir)
         return SETATTR3res(reply.status, reply.wcc(dir))
 
     async def access(self, cred: Credentials, object: nfs_fh3, access: int) -> ACCESS3res:

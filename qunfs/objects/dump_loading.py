@@ -51,7 +51,6 @@ from qunfs.objects.state import (
 )
 from qunfs.objects.xattr import parse_xattr_name
 from qunfs.protocol.model.operation import TYPE_KEY, ObjectView
-from qunfs.protocol.model.protocol_numbers import PROTOCOL, SHARING
 
 DUMP_BYTES: Final = 16
 """Length of the UUID that identifies a dump."""
@@ -119,7 +118,7 @@ def put(call: Invocation) -> None:
     for piece in pieces:
         obj = piece[0]
         try:
-            _put(call.views[obj], piece, call.protocol)
+            _put(call.views[obj], piece)
         except Refusal as refusal:
             raise Refusal(refusal.status, obj) from None
 
@@ -129,9 +128,9 @@ def _require_superuser(call: Invocation) -> None:
         raise Refusal(nfsstat3.NFS3ERR_PERM)
 
 
-def _put(view: ObjectView, piece: Any, protocol: int) -> None:
+def _put(view: ObjectView, piece: Any) -> None:
     obj, last, target, xattrs, parent, next_cookie, entries = piece
-    attributes = None if last is None else parse_attributes(obj, last, target, protocol)
+    attributes = None if last is None else parse_attributes(obj, last, target)
     stored = view.get(ATTRIBUTES_ROW)
     if stored is not None:  # An earlier, interrupted load has already stored this object completely.
         if attributes is not None and attributes.pack() != stored:
@@ -157,9 +156,9 @@ def _put(view: ObjectView, piece: Any, protocol: int) -> None:
             view.delete(DUMP_ROW)
 
 
-def parse_attributes(obj: int, argument: Any, target: bytes, protocol: int = PROTOCOL) -> Attributes:
+def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
     """Parse dumped attributes.  Refuse with INVAL unless they are valid for an object with this id."""
-    is_extended = protocol >= SHARING and shape_of(argument) in _EXTENDED
+    is_extended = shape_of(argument) in _EXTENDED
     if not is_extended and shape_of(argument) not in _ATTRIBUTES:
         raise TypeError("not attributes")
     kind, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, store, generation = argument[:13]

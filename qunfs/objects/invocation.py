@@ -21,11 +21,11 @@ from qunfs.protocol.model.operation import (
     TYPE_KEY,
     Context,
     Credentials,
+    MethodBody,
     MethodFailed,
     ObjectView,
 )
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocol_numbers import CORRECTED_CLOCKS
 
 _OK: Final = int(nfsstat3.NFS3_OK)
 _DIRECTORY_TYPE: Final = DIRECTORY_TYPE.encode()
@@ -46,12 +46,9 @@ Before = tuple[int, int, int]
 class Node:
     """A file or directory that a method has opened.  Changed attributes are written back when the method returns."""
 
-    __slots__ = ("_protocol", "attributes", "before", "obj", "removed", "row", "view")
+    __slots__ = ("attributes", "before", "obj", "removed", "row", "view")
 
-    def __init__(
-        self, obj: int, view: ObjectView, row: bytes | None, attributes: Attributes, protocol: int = 0
-    ) -> None:
-        self._protocol = protocol
+    def __init__(self, obj: int, view: ObjectView, row: bytes | None, attributes: Attributes) -> None:
         self.obj = obj
         self.view = view
         self.row = row
@@ -73,7 +70,7 @@ class Node:
         """
         self.touch(now)
         attributes = self.attributes
-        if self._protocol >= CORRECTED_CLOCKS and is_misdated(attributes.ctime, now):
+        if is_misdated(attributes.ctime, now):
             attributes.mtime = now if is_misdated(attributes.mtime, now) else max(now, attributes.mtime + 1)
         else:
             attributes.mtime = attributes.ctime
@@ -154,7 +151,7 @@ class Invocation:
             row = view.get(ATTRIBUTES_ROW)
             if row is None or not is_valid(obj):
                 raise Refusal(nfsstat3.NFS3ERR_STALE)
-            node = self._nodes[obj] = Node(obj, view, row, unpack_attributes(row), self.protocol)
+            node = self._nodes[obj] = Node(obj, view, row, unpack_attributes(row))
         return node
 
     def fresh(self, obj: int, attributes: Attributes) -> Node:
@@ -174,7 +171,7 @@ class Invocation:
         view.put(TYPE_KEY, _DIRECTORY_TYPE if attributes.is_directory else _ATTRIBUTES_TYPE)
         if self.lease:
             view.put(MARK_KEY, self.lease)
-        node = self._nodes[obj] = Node(obj, view, None, attributes, self.protocol)
+        node = self._nodes[obj] = Node(obj, view, None, attributes)
         return node
 
     def changed(self, result: object) -> bytes:
@@ -210,20 +207,26 @@ def query(
     """
 
     def decorate(body: Body) -> Body:
-        @REGISTRY.query(name, follow=follow)
-        def run(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
-            call = Invocation(views, context, takes)
-            try:
-                result = body(call)
-            except Refusal as refusal:
-                result = refusal
-            if isinstance(result, Refusal):
-                return MethodFailed(call.unchanged(result.status, result.result))
-            return call.unchanged(_OK, result)
-
+        REGISTRY.query(name, follow=follow)(as_query(body, takes))
         return body
 
     return decorate
+
+
+def as_query(body: Body, takes: Shapes = NO_ARGUMENT) -> MethodBody:
+    """Return the function that runs a file system query and packs its answer, without registering it."""
+
+    def run(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
+        call = Invocation(views, context, takes)
+        try:
+            result = body(call)
+        except Refusal as refusal:
+            result = refusal
+        if isinstance(result, Refusal):
+            return MethodFailed(call.unchanged(result.status, result.result))
+        return call.unchanged(_OK, result)
+
+    return run
 
 
 def update(

@@ -36,7 +36,6 @@ from qunfs.protocol.model.lease import (
 )
 from qunfs.protocol.model.operation import Context, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocol_numbers import HEARTBEATS
 
 TAKEN_BYTES_MAX: Final = 32 * 1024
 """Maximum total size of the rows of an object that is to be delegated, which is about 500 directory entries.
@@ -96,7 +95,7 @@ def step(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFai
     return _set(view, row._replace(steps=row.steps + 1))
 
 
-@REGISTRY.update(HEARTBEAT, version=HEARTBEATS)
+@REGISTRY.update(HEARTBEAT)
 def heartbeat(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
     """Increment the heartbeat counter, to show that the holder is still sending the updates that it has queued."""
     view = _own(views, context)
@@ -106,7 +105,7 @@ def heartbeat(views: Mapping[int, ObjectView], context: Context) -> bytes | Meth
     return _set(view, row._replace(heartbeats=row.heartbeats + 1))
 
 
-@REGISTRY.update(OVERTAKE, version=HEARTBEATS)
+@REGISTRY.update(OVERTAKE)
 def overtake(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
     """Record that the caller has stopped waiting for the recalled lease with this serial number.
 

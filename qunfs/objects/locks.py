@@ -32,7 +32,6 @@ from qunfs.objects.unlinked_files import end_unless_claimed, last_of
 from qunfs.protocol.model.lease import holder_of
 from qunfs.protocol.model.operation import Context, MethodBody, MethodFailed, ObjectView
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocol_numbers import QUEUES
 
 LOCK: Final = "lock."
 LOOK: Final = "lock.look"
@@ -130,7 +129,6 @@ class _FileLockState:
         row = view.get(ATTRIBUTES_ROW) if is_valid(context.objects[0]) else None
         self.is_nameless = row is None
         self.access, self._changed = last_of(view) if row is None else (unpack_attributes(row).access, 0)
-        self._offers = context.protocol >= QUEUES
         rows = [] if takes is NO_ARGUMENT else self._rows()  # A query only passes the rows on.
         self.claims = {name: _Claim(packed) for name, packed in rows}
 
@@ -171,7 +169,7 @@ class _FileLockState:
             claim = self.claims[name]
             for span in list(claim.wanted):
                 if len(claim.held) < HELD_MAX and span not in claim.offered and self.is_free(span, name):
-                    if self._offers and name != last and not claim.missed:
+                    if name != last and not claim.missed:
                         claim.offered.append(span)
                     else:
                         claim.take(span)

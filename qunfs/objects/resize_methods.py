@@ -21,7 +21,6 @@ from qunfs.protocol.model.operation import (
     ObjectView,
 )
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocol_numbers import MIRRORS, RESIZING
 from qunfs.protocol.model.removal import LONG_AGO
 
 READ: Final = "move.read"
@@ -98,7 +97,7 @@ def _put_page(view: ObjectView, start: bytes, stop: bytes | None, chunks: Any) -
         view.delete(key)
 
 
-REGISTRY.register(Method(READ, RESIZING, MethodClass.QUERY, read, raw=True))
-REGISTRY.register(Method(READ_NAMESPACE, MIRRORS, MethodClass.QUERY, read_namespace, raw=True, for_admins=True))
+REGISTRY.register(Method(READ, 1, MethodClass.QUERY, read, raw=True))
+REGISTRY.register(Method(READ_NAMESPACE, 1, MethodClass.QUERY, read_namespace, raw=True, for_admins=True))
 REGISTRY.mirrored.update((DIRECTORY_TYPE.encode(), ATTRIBUTES_TYPE.encode()))
-REGISTRY.register(Method(PUT, RESIZING, MethodClass.UPDATE, put, grows=True, alone=True, raw=True))
+REGISTRY.register(Method(PUT, 1, MethodClass.UPDATE, put, grows=True, alone=True, raw=True))

@@ -19,7 +19,6 @@ from qunfs.objects.unlinked_files import last_of
 from qunfs.protocol.model.lease import is_lease_object
 from qunfs.protocol.model.operation import CHAIN, FINAL_KEY, GROUP, TYPE_KEY, VOID, ObjectView, Operation
 from qunfs.protocol.model.private_ids import may_begin
-from qunfs.protocol.model.protocol_numbers import SHARING
 
 MAKE: Final = "volume.make"
 
@@ -27,7 +26,7 @@ _OPEN_FAMILIES: Final = frozenset(["attr", "dir", "once", "lock", "lease", "topo
 """Name prefixes of the methods that a confined client may call.  Those of load and fsck could forge a volume number."""
 
 
-@update(MAKE, NO_ARGUMENT, version=SHARING)
+@update(MAKE, NO_ARGUMENT)
 def make(call: Invocation) -> None:
     """Turn an empty directory into a volume, unless it already is one.
 

@@ -12,11 +12,12 @@ from qunfs.objects.invocation import Invocation, Node, Refusal, query, update
 from qunfs.objects.permissions import READ, S_ISGID, S_ISVTX, WRITE, in_group, is_owner, is_superuser, require
 from qunfs.objects.state import XATTR_ROWS, Attributes, xattr_key
 from qunfs.protocol.model.operation import Credentials
-from qunfs.protocol.model.protocol_numbers import SHARING
 
 CREATE: Final = 1
 REPLACE: Final = 2
 
+_ACLS_SINCE: Final = 14
+"""The first protocol in which queries show ACLs.  ``getattr_`` explains why outdated queries are still answered."""
 _USER: Final = b"user."
 _TRUSTED: Final = b"trusted."
 _TRUSTED_ROWS: Final = xattr_key(_TRUSTED)
@@ -97,7 +98,7 @@ def removexattr(call: Invocation) -> None:
 
 
 def _is_acl(call: Invocation, name: bytes) -> bool:
-    return name in acl.NAMES and call.protocol >= SHARING
+    return name in acl.NAMES and call.protocol >= _ACLS_SINCE
 
 
 def _acls(node: Node) -> dict[bytes, bytes]:

@@ -47,8 +47,6 @@ class CompactionScheduler:
         self._wasteful_since = math.inf
         self._rewrites = 0
         self._failure = ""
-        self.wants_checksums = False
-        """True if the cluster's protocol has checksums, so that a database without them is to be converted."""
         self._converts_at = -math.inf
 
     def ask(self) -> None:
@@ -63,7 +61,7 @@ class CompactionScheduler:
         which recurs about every ``patience_s``.
         """
         table, now = self._store.disk.table, self._clock()
-        if self.wants_checksums and not table.has_checksums and now >= self._converts_at:
+        if not table.has_checksums and now >= self._converts_at:
             self.ask()
         used = table.live_bytes()
         self._peak_used = max(self._peak_used, used)
@@ -87,9 +85,9 @@ class CompactionScheduler:
             if self._rewrite is None:
                 self._store.checkpoint()
                 self._bytes_before = self._store.disk.table.allocated_bytes()
-                if self.wants_checksums and (needed := self._conversion_bytes()):
+                if needed := self._conversion_bytes():
                     log.info("server %d adds checksums, which needs %.0f MB of free space", self._server, needed / 1e6)
-                self._rewrite = DatabaseRewrite(self._store.disk, checksums=self.wants_checksums)
+                self._rewrite = DatabaseRewrite(self._store.disk, checksums=True)
             elif self._rewrite.step():
                 self._finish()
                 return

@@ -34,7 +34,7 @@ from qunfs.protocol.model.authenticator import Authenticator
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import DataLost, LocalError, MalformedMessage, NotThoughtOf, QunfsError, StorageError
 from qunfs.protocol.model.messages import Chore
-from qunfs.protocol.model.protocol_numbers import _CHECKSUMS, PROTOCOL
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.replica.admission import Rights
 from qunfs.protocol.replica.startup import Outdated, is_unused
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
@@ -251,7 +251,6 @@ class Service:
         """Run the periodic checks and maintenance that are not needed on every iteration of the loop."""
         self._checkpoints_seen = self._store.checkpoints
         self._check_free_space()
-        self.compaction.wants_checksums = self._cluster.protocol >= _CHECKSUMS
         self.compaction.look(time.time(), self._cluster.times.rest_after_s)
         if self._store.disk.table.has_checksums:
             self._row_scan.step(self._replica.limits, time.monotonic())
@@ -702,7 +701,6 @@ def _run_once(
         rows,
         durability,
         accept_loss,
-        checksums=cluster.protocol >= _CHECKSUMS,
         verify=carried.verifies,
         can_repair=cluster.t > 0,
     )

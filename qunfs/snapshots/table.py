@@ -21,16 +21,18 @@ from qunfs.blocks.encrypted_store import BlockStorage
 from qunfs.blocks.encryption import ContentsCipher
 from qunfs.blocks.names import NAME_BYTES
 from qunfs.objects import REGISTRY
+from qunfs.objects.attributes import getattr_without_flag
 from qunfs.objects.codes import nfsstat3
+from qunfs.objects.invocation import as_query
 from qunfs.objects.state import ENTRY_ROWS, pack_entry
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Answer, Call, Context, MethodClass, MethodFailed
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocol_numbers import PROTOCOL, XATTR_FLAGS
 
 Row = tuple[bytes, bytes]
 
 _GETATTR: Final = "attr.getattr"
+_GETATTR_WITHOUT_FLAG: Final = as_query(getattr_without_flag)
 
 ID_BYTES: Final = 8
 DEPTH_MAX: Final = 48
@@ -197,10 +199,10 @@ class SnapshotReader:
         if any(call.method == _GETATTR for call in calls):
             # The flag for extended attributes may be in a lost node, which must not hide the other attributes.
             with suppress(OSError):
-                return await self._answer(calls, PROTOCOL)
-        return await self._answer(calls, XATTR_FLAGS - 1)
+                return await self._answer(calls, with_xattr_flag=True)
+        return await self._answer(calls, with_xattr_flag=False)
 
-    async def _answer(self, calls: Sequence[Call], getattr_protocol: int) -> list[Answer]:
+    async def _answer(self, calls: Sequence[Call], with_xattr_flag: bool) -> list[Answer]:
         await trio.lowlevel.checkpoint()
         answers: dict[int, bytes] = {}
         fetched_bytes = 0
@@ -220,7 +222,7 @@ class SnapshotReader:
             for place in [place for place in range(len(calls)) if place not in answers]:
                 before = len(missing)
                 try:
-                    answer = self._run(calls[place], node, getattr_protocol)
+                    answer = self._run(calls[place], node, with_xattr_flag)
                 except MalformedSnapshot:
                     if len(missing) == before:
                         raise
@@ -241,16 +243,16 @@ class SnapshotReader:
     def _view(self, obj: int, node: NodeSource) -> TableView:
         return TableView(obj, self._top, node)
 
-    def _run(self, call: Call, node: NodeSource, getattr_protocol: int) -> bytes:
+    def _run(self, call: Call, node: NodeSource, with_xattr_flag: bool) -> bytes:
         method, objects = REGISTRY.find(call.method, call.version), tuple(obj for obj, _ in call.objects)
         if method is None or method.kind is not MethodClass.QUERY:
             raise OperationRefused(f"{call.method} is not a query")
-        protocol = getattr_protocol if call.method == _GETATTR else PROTOCOL
-        context = Context(
-            objects, msgpack.unpackb(call.argument, use_list=False), call.credentials, 0, protocol=protocol
-        )
+        body = method.body
+        if call.method == _GETATTR and not with_xattr_flag:
+            body = _GETATTR_WITHOUT_FLAG
+        context = Context(objects, msgpack.unpackb(call.argument, use_list=False), call.credentials, 0)
         try:
-            answer = method.body({obj: self._view(obj, node) for obj in objects}, context)
+            answer = body({obj: self._view(obj, node) for obj in objects}, context)
         except OSError:
             raise
         except Exception as error:  # Either a node has not been fetched yet, or the rows are malformed.

@@ -414,10 +414,6 @@ def test_volumes_in_the_cluster_file(tmp_path):
     freed = replace(confined, clients=(replace(confined.clients[0], volume=0),))
     assert config_diff.changes(confined, freed) == ["lets client ann out of its volume, to reach all files"]
     assert config_updates.add_client(directory, "admin").client().name == "admin"
-    path = directory / "cluster.toml"
-    path.write_text(re.sub(r"protocol = \d+", "protocol = 13", path.read_text()))
-    with pytest.raises(LocalError, match="ann has a volume, which needs protocol 14"):
-        cluster.load(directory)
 
 
 @pytest.mark.parametrize(

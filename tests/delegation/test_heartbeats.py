@@ -9,8 +9,6 @@ from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.lease_exemptions import PATIENCE_SHARE
 from qunfs.protocol.model.lease import HEARTBEAT, OPEN, LeaseRow, new_lease, pass_for_all, unpack_lease_row
-from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.protocol_numbers import HEARTBEATS, QUEUES
 from tests.delegation.steps import row_of
 from tests.support.delegation_calls import DIR, FILE, NEW, chmod, create, lookup, on_lease, stat, take, touch
 from tests.support.delegation_harness import USERS, Actor
@@ -66,7 +64,7 @@ def saw_lock_file(call, reply):
 
 
 def heartbeat(lease):
-    return replace(on_lease(HEARTBEAT, lease), version=HEARTBEATS)
+    return on_lease(HEARTBEAT, lease)
 
 
 def hoard(cheat, number):
@@ -107,10 +105,11 @@ def test_distance_does_not_make_a_holder_look_dead(stage, holder, waiter, call, 
 
 
 @either
-@pytest.mark.parametrize("protocol", [QUEUES - 1, QUEUES])
-def test_polls_do_not_contend_with_a_heartbeat_that_is_half_delivered(stage, holder, waiter, call, protocol):
-    for actor in (holder, waiter):
-        actor.client.use_limits(replace(DEFAULT_LIMITS, protocol=protocol))
+@pytest.mark.parametrize("uses_queue", [False, True])
+def test_polls_do_not_contend_with_a_heartbeat_that_is_half_delivered(stage, holder, waiter, call, uses_queue):
+    if not uses_queue:
+        holder.client.stay_out_of_queue()
+        waiter.client.stay_out_of_queue()
     queue_lock_file(holder, 8)
     holder.reply_s = 0.15
     holder.send = lambda server, payload: stage.carry_in(0.15 + 0.02 * server, server, holder.origin, payload)
@@ -240,17 +239,6 @@ def test_only_the_holder_sends_heartbeats(stage, holder, waiter):
     for shown in (holder.lease, new_lease(3, b"tag", 2)):
         assert waiter.end(waiter.begin(replace(heartbeat(holder.lease), lease=shown))).error is not None
     assert row_of(stage, holder.lease).heartbeats == 0
-
-
-@either
-def test_an_unfinished_upgrade_has_no_heartbeats(stage, holder, waiter, call):
-    lease = holder.lease
-    for actor in (holder, waiter):
-        actor.client.use_limits(replace(DEFAULT_LIMITS, protocol=HEARTBEATS - 1))
-    queue_lock_file(holder, 4)
-    assert 2.2 < run(waiter, call)[1] < 2.3
-    assert waiter.log == ["1 does not respond"]
-    assert row_of(stage, lease)[3:] == (0, False)
 
 
 @pytest.mark.parametrize(

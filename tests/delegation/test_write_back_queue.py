@@ -5,11 +5,15 @@ from dataclasses import replace
 import pytest
 
 from qunfs.delegation.caching_client import Mode
+from qunfs.delegation.conflicts import with_stake
+from qunfs.delegation.write_back_queue import Backlog, Entry
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.client.update_batching import as_member
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import LocalError, NoRoom, OutcomeUnknown, WrongClock
 from qunfs.protocol.model.lease import LEASE_S
+from qunfs.protocol.model.protocol_numbers import FIRST, OLDEST, PROTOCOL
 from tests.support.delegation_calls import (
     DIR,
     FILE,
@@ -35,6 +39,7 @@ from tests.support.delegation_calls import (
     wrote,
 )
 from tests.support.delegation_harness import Actor, DelegationHarness
+from tests.support.memory_journal import MemoryJournal
 
 
 @pytest.fixture
@@ -324,3 +329,19 @@ def test_contents_stay_if_the_file_has_got_another_name(
     holder.flush()
     assert holder.do(stat(FILE)).attributes(FILE).nlink == 2, "the late removal is refused"
     assert not deleted
+
+
+def test_outdated_updates_of_a_journal_are_raised() -> None:
+    journal = MemoryJournal()
+    backlog = Backlog(journal)
+    calls = [chmod(FILE, 0o600), create(ROOT, b"new", NEW), chmod(FILE, 0o640)]
+    for call, protocol in zip(calls, (FIRST, OLDEST - 1, PROTOCOL), strict=True):
+        assert backlog.add(Entry(as_member(call, 5, protocol), call.fresh, b"", 0.0), SERVERS)
+    backlog.finish(0, as_member(chmod(FILE, 0o604), 5, FIRST))
+
+    replayed = [entry.member for entry in Backlog(None, journal.records).entries]
+    assert replayed == [
+        as_member(chmod(FILE, 0o604), 5, OLDEST),
+        with_stake(as_member(calls[1], 5, OLDEST)),
+        with_stake(as_member(calls[2], 5, PROTOCOL)),
+    ]

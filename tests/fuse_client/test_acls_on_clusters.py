@@ -5,10 +5,9 @@ import fcntl
 import multiprocessing
 import os
 import random
-import re
 import sys
 from collections import Counter
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 
 import pytest
 import trio
@@ -19,7 +18,7 @@ from tests.fuse_client.acl_files import REVOKED, may_read, shared_file, shell
 from tests.support.acls import ACCESS, DEFAULT, NO_ID, SHARED, encode, pack_entries
 from tests.support.clusters import ASYNC, mounted, up
 from tests.support.mount_namespace import AS_NOBODY, own_machine
-from tests.support.programs import done, eventually, needs
+from tests.support.programs import done, needs
 from tests.support.syscalls import needs_root, refused
 
 pytestmark = [pytest.mark.full, needs_root]
@@ -34,11 +33,8 @@ _ACCESS3_BITS = (0x01, 0x04, 0x22)
 
 
 @contextmanager
-def running(cluster, contents="replicated", protocol=None):
+def running(cluster, contents="replicated"):
     done("init", cluster, "-b", "0", "--contents", contents)
-    if protocol:
-        file = cluster / "cluster.toml"
-        file.write_text(re.sub(r"(?m)^protocol = \d+", f"protocol = {protocol}", file.read_text()))
     with up(cluster, *ASYNC):
         yield cluster
 
@@ -195,21 +191,12 @@ def test_many_random_calls_end_as_in_a_local_directory(tmp_path, monkeypatch, ki
     compare(tmp_path, kind, 10_000, "local" if kind == "pure" else "replicated", *options)
 
 
-def test_acls_begin_with_the_upgrade_and_snapshots_keep_them(tmp_path):
-    with running(tmp_path / "c", protocol=13) as cluster, mounted(cluster, tmp_path / "m", lazily=True) as mount:
+def test_snapshots_keep_acls(tmp_path):
+    with running(tmp_path / "c") as cluster, mounted(cluster, tmp_path / "m", lazily=True) as mount:
         shell("mkdir -m 2751 t; echo 1 >t/f; chmod 604 t/f; cp -a t m; umask 027; touch m/f; mkdir m/d", tmp_path)
         assert shell("stat -c %a t t/f f d", mount).split() == ["2751", "604", "640", "750"]
-        for name in (ACCESS, DEFAULT):
-            with refused(errno.EOPNOTSUPP):
-                os.setxattr(mount / "d", name, encode(SHARED))
-        done("upgrade", cluster, "--finish")
-
-        def is_shared():
-            with suppress(OSError):
-                shared_file(mount / "f")
-            return may_read(mount / "f")
-
-        eventually(is_shared)
+        shared_file(mount / "f")
+        assert may_read(mount / "f")
         done("snapshot", "take", cluster)
         os.setxattr(mount / "f", ACCESS, encode(REVOKED))
         with mounted(cluster, tmp_path / "s", "-o", "snapshot=latest", lazily=True) as snapshot:

@@ -16,8 +16,11 @@ from qunfs.fuse_client import operations
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.nfs.types import sattr3
+from qunfs.objects import REGISTRY
+from qunfs.objects.attributes import getattr_without_flag
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.model.protocol_numbers import XATTR_FLAGS
+from qunfs.objects.invocation import as_query
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.scan.walk import SUPERUSER
 from qunfs.vfs.inodes import Inodes
 from tests.fuse_client.cold_mount import OWNER, site
@@ -61,9 +64,10 @@ async def test_a_lookup_spares_the_query_too(site, autojump_clock):
     assert await site.waits(site.mount.listxattr(entry.st_ino, site.user)) == 0
 
 
-async def test_in_an_earlier_protocol_the_answer_has_no_flag_and_the_mount_asks(site, autojump_clock):
-    client = site.core.client
-    client.use_limits(replace(client._context.limits, protocol=XATTR_FLAGS - 1))
+async def test_the_mount_asks_if_the_answer_has_no_flag(site, autojump_clock, monkeypatch):
+    """A snapshot with a lost node answers so."""
+    getattr_ = replace(REGISTRY.find("attr.getattr", 1), body=as_query(getattr_without_flag))
+    monkeypatch.setitem(REGISTRY._methods, ("attr.getattr", PROTOCOL), getattr_)
     file = await listed_file(site)
     assert site.asked()["attr.listxattr"] == 1
     (answer,) = await site.core.query(query_call(OWNER, "attr.getattr", file))

@@ -1,6 +1,5 @@
 """Waiting for a lock costs little, however many wait.  These tests count operations in simulated time."""
 
-import dataclasses
 import errno
 import random
 from collections import Counter
@@ -17,7 +16,6 @@ from qunfs.locks.recall_tracker import ASK_AGAIN_S, OFFER_S, SILENCE_S
 from qunfs.objects import REGISTRY
 from qunfs.objects.locks import ASK, CLIENT_CLAIMS_MAX, HEAR, LOOK, PUBLISH, REVOKE
 from qunfs.protocol.model.errors import OutcomeUnknown
-from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.vfs.lock_coherence import TrioRuntime
 from tests.locks.lockers import TRIP_S, Link, claims_on, fails, lock
 from tests.support import local_qu
@@ -108,7 +106,6 @@ def _hints(monkeypatch):
         await trio.sleep(TRIP_S)
         while REGISTRY.awaited_row(link.core.state.views((obj,))[obj], link.core.client, name):
             await link.core.state.updated.wait()
-        return True
 
     async def update(core, call):
         answer = await real(core, call)
@@ -383,20 +380,6 @@ async def test_the_claim_of_a_dead_waiter_does_not_stay(site, clock):
     last.locker.unlock(lock(obj))
     await trio.sleep(1)
     assert await claims_on(last, obj) == ()
-
-
-@pytest.mark.parametrize("protocol", [12, 14])
-async def test_older_protocols_make_no_offers(site, clock, monkeypatch, protocol):
-    monkeypatch.setattr(local_qu, "DEFAULT_LIMITS", dataclasses.replace(DEFAULT_LIMITS, protocol=protocol))
-    holder, first, _ = sites = [site() for _ in range(3)]
-    obj = await holder.create()
-    _, second = await queue_up(sites, obj)
-    first.link.is_up = False
-    holder.locker.unlock(lock(obj))
-    assert not await second.wait(SILENCE_S)
-    assert [bool(claim.held) for claim in await claims_on(holder, obj)] == [True, False]
-    assert await second.wait(ASK_AGAIN_S + 1)
-    assert await second.outcome() is None
 
 
 # --- more waiters than claims -----------------------------------------------------------------------------------------

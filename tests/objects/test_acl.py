@@ -1,7 +1,6 @@
 """The replicas' rules for POSIX ACLs (docs/internals/sharing.md, "ACLs")."""
 
 import random
-from dataclasses import replace
 
 import msgpack
 import pytest
@@ -15,7 +14,6 @@ from qunfs.objects.invocation import Refusal
 from qunfs.objects.lock_names import badge_of, mailbox_of, revocation_list_of
 from qunfs.objects.state import NO_EXTENSION, unpack_attributes
 from qunfs.protocol.model.lease import LEASE_TYPE
-from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call, Credentials
 from qunfs.protocol.model.packing import pack
 from tests.support import local_qu
@@ -163,16 +161,6 @@ async def test_an_owner_outside_the_group_loses_set_gid(house: MetadataClient, f
     directory = await house.make_dir(ROOT, b"d", mode=0o2777)
     await setfacl(house.service, directory, "u::rwx g::r o::", DEFAULT)
     assert (await house.stat(await house.make(directory, b"f", ALICE, 0o2755))).mode == 0o740
-
-
-async def test_protocol_13_obeys_acls_and_cannot_set_them(house: MetadataClient, monkeypatch) -> None:
-    await setfacl(house.service, ROOT, SHARED, DEFAULT)
-    monkeypatch.setattr(local_qu, "DEFAULT_LIMITS", replace(DEFAULT_LIMITS, protocol=13))
-    service, file = house.service, await house.make(ROOT, b"f", ALICE, 0o666)
-    assert (await service.setxattr(ALICE, file, ACCESS, encode(NOT_CAROL))).status is nfsstat3.NFS3ERR_NOTSUPP
-    assert (await service.removexattr(ALICE, file, ACCESS)).status is nfsstat3.NFS3ERR_NOTSUPP
-    assert not (await service.listxattr(ALICE, file)).names
-    assert [(await service.setattr(who, file, sattr3(size=0))).status for who in (BOB, MEMBER)] == [OK, ACCES]
 
 
 async def test_root_hashes_follow_the_acl(house: MetadataClient, file: int) -> None:

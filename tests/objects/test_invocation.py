@@ -11,11 +11,11 @@ from qunfs.protocol.store.interface import NO_ROWS, Overlay
 NOW, MINUTE = 1_700_000_000 * 10**9, 60 * 10**9
 
 
-@pytest.mark.parametrize(("protocol", "minutes", "returns"), [(16, 21, True), (16, 19, False), (15, 21, False)])
-def test_mtime_leaves_the_far_future_and_both_times_keep_changing(protocol, minutes, returns):
+@pytest.mark.parametrize(("minutes", "returns"), [(21, True), (19, False)])
+def test_mtime_leaves_the_far_future_and_both_times_keep_changing(minutes, returns):
     ahead = NOW + minutes * MINUTE
     row = genesis_rows(0, 0, 0o755, ahead)[ROOT][ATTRIBUTES_ROW]
-    node = Node(ROOT, Overlay(NO_ROWS, b"", {}), row, unpack_attributes(row), protocol)
+    node = Node(ROOT, Overlay(NO_ROWS, b"", {}), row, unpack_attributes(row))
     for step in range(3):
         node.modify(NOW)
         assert node.attributes.ctime == ahead + 1 + step

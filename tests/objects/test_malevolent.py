@@ -84,7 +84,7 @@ def operation_of(method, argument, objects, cred, types=None):
 def attempt(state, operation):
     """The outcome, and what would change, of an update by another client."""
     views = state.views(operation.objects)
-    execution = run_update(REGISTRY.find(operation.method, PROTOCOL), operation, 9, 1 << 20, views, DEFAULT_LIMITS)
+    execution = run_update(REGISTRY.find(operation.method, PROTOCOL), operation, 9, views, DEFAULT_LIMITS)
     changes = {obj: dict(view.changes()) for obj, view in views.items()} if execution.effective else {}
     return execution, changes
 

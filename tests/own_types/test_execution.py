@@ -159,7 +159,7 @@ def test_a_group_leaves_replicas_alike_whether_or_not_they_have_the_type():
     written = []
     for registry in (METHODS, Registry()):
         views = {ROOT: Stored().view, X: Stored().view}
-        assert run_update(registry.find(GROUP, 1), group, 1, 1, views, DEFAULT_LIMITS, registry).effective
+        assert run_update(registry.find(GROUP, 1), group, 1, views, DEFAULT_LIMITS, registry).effective
         written.append([view.writes for view in views.values()])
     assert written[0] == written[1]
 

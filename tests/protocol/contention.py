@@ -12,7 +12,6 @@ from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.classify import Request, RequestRefused, setup
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet
-from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
     HEADER,
     AskTurns,
@@ -52,12 +51,10 @@ class ContentionHarness(Harness):
         quorums: QuorumSystem | None = None,
         liars: Collection[int] = (),
         seed: int = 1,
-        protocol: int = PROTOCOL,
+        uses_queue: bool = True,
     ) -> None:
         super().__init__(quorums or threshold(1), REGISTRY, clients=range(1, 120))
-        self.limits = replace(DEFAULT_LIMITS, protocol=protocol)
-        for replica in self.replicas.values():
-            replica.limits = self.limits
+        self.uses_queue = uses_queue
         self.chance, self.round_trip, self.liars = Random(seed), round_trip, liars
         self.skews = dict(enumerate(clocks))
         self.exchanged = 0
@@ -118,7 +115,9 @@ class Visitor(Process):
     def __init__(self, site: ContentionHarness, number: int, link: int = 1) -> None:
         self.site, self.number = site, number
         identity = Identity(number, bytes((number,)) * 15 + bytes((number ^ (link - 1),)))
-        client = site.new_client(identity, Random(number + 1000 * (link - 1)), limits=site.limits)
+        client = site.new_client(identity, Random(number + 1000 * (link - 1)))
+        if not site.uses_queue:
+            client.stay_out_of_queue()
         super().__init__(site, client, Origin(False, number, link))
 
     @property

@@ -5,10 +5,8 @@ from dataclasses import replace
 import pytest
 
 from qunfs.protocol.client import read_leases as held
-from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import LeaseNotice, LeaseRenewal, LivesReply
 from qunfs.protocol.model.operation import Credentials
-from qunfs.protocol.model.protocol_numbers import READ_LEASES
 from qunfs.protocol.model.read_leases import TERM_S, precedes
 from qunfs.protocol.replica import read_leases as granted
 from qunfs.protocol.replica.state_machine import Origin
@@ -217,17 +215,6 @@ def test_nobody_waits_for_a_reader_that_has_finished(cluster, reader):
     reader.client.leases.close()
     assert reader.cached() is None
     assert cluster.writer.write(A) < 0.005
-
-
-@pytest.mark.parametrize("who", ["client", "servers"])
-def test_there_are_no_leases_before_their_protocol(cluster, who):
-    old = replace(DEFAULT_LIMITS, protocol=READ_LEASES - 1)
-    if who == "client":
-        cluster.reader.client.use_limits(old)
-    for replica in cluster.replicas.values() if who == "servers" else ():
-        replica.limits = old
-    cluster.reader.ask(A)
-    assert not any(replica.leases._readers for replica in cluster.replicas.values())
 
 
 # ---- rights

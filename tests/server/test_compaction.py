@@ -102,13 +102,11 @@ def test_a_rewrite_makes_way_for_the_database_in_use(replica, tmp_path):
     assert "filled up" in replica.compaction.status()["rewrite_failure"]
 
 
-def test_checksums_are_added_when_wanted_and_again_after_a_failure(tmp_path, monkeypatch):
+def test_checksums_are_added_once_there_is_space(tmp_path, monkeypatch):
     replica = Replica(tmp_path, checksums=False)
     replica.holds(3)
     compaction, table, usage = replica.compaction, replica.store.disk.table, shutil.disk_usage(tmp_path)
-    assert not replica.runs(PATIENCE_S)
     needed, rows = compaction.status()["conversion_bytes"], list(replica.store.disk.scan(b""))
-    compaction.wants_checksums = True
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=needed - 1))
     assert not replica.runs(10)
     assert "rewrite_failure" in compaction.status()

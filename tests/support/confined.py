@@ -17,7 +17,7 @@ from qunfs.protocol.model.messages import Query, QueryItem, Status
 from qunfs.protocol.model.operation import Call, Credentials, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.parsing import parse_reply_untrusted
-from qunfs.protocol.model.protocol_numbers import FIRST, PROTOCOL, version_in
+from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL, version_in
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
 from tests.support import delegation_calls as calls
@@ -32,7 +32,7 @@ MODE = changes_of(sattr3(mode=0o777))
 LEASE, TAG = new_lease(CLIENT, b"tag", 2), bytes(16)
 CLAIM = CLIENT.to_bytes(4, "big") + bytes(20)
 PUBLISHED = (CLAIM, True, True, False, 0, True, b"", (), (), ())
-VERSIONS = [version_in(protocol) for protocol in range(FIRST, PROTOCOL + 1)]
+VERSIONS = [version_in(protocol) for protocol in range(OLDEST, PROTOCOL + 1)]
 USER = Credentials(1000, 1000)
 
 

@@ -162,7 +162,7 @@ class LocalQu:
         runs = []
         for _ in range(2):
             views = self.state.views(operation.objects)
-            execution = run_update(method, operation, self.client, self.state.logical_time, views, DEFAULT_LIMITS)
+            execution = run_update(method, operation, self.client, views, DEFAULT_LIMITS)
             runs.append((execution, {obj: view.changes() for obj, view in views.items()}))
         assert runs[0] == runs[1], f"{operation.method} is not deterministic"
         execution, changes = runs[0]

@@ -23,7 +23,7 @@ from qunfs.objects.state import ACCESS, unpack_attributes, unpack_header
 from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object, new_lease, next_serial, object_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import FINAL_KEY, Credentials, MethodClass, Operation
-from qunfs.protocol.model.protocol_numbers import PROTOCOL, SHARING, version_in
+from qunfs.protocol.model.protocol_numbers import PROTOCOL, version_in
 from qunfs.protocol.replica.execution import Execution, run_query, run_update
 from tests.support.acls import SHARED, encode, with_entries
 from tests.support.local_qu import START_NS, State
@@ -128,7 +128,6 @@ class Tree:
                 found,
                 Operation(order, kinds, method, version, packed, cred, *once),
                 9,
-                self.sequence,
                 views,
                 DEFAULT_LIMITS,
             )
@@ -515,7 +514,7 @@ def outcomes(seed: int, cases: int) -> Iterator[str]:
     methods = sorted(name for name in ARGUMENTS if REGISTRY.find(name, version_in(DEFAULT_LIMITS.protocol)))
     for case in range(cases):
         if case % (12 * len(methods)) == 0:
-            tree = Tree(shared=DEFAULT_LIMITS.protocol >= SHARING and rng.random() < 0.5)
+            tree = Tree(shared=rng.random() < 0.5)
         method = methods[case % len(methods)]
         before = tree.all_rows() if method == "load.begin" else None  # the others need the root directory
         argument = ARGUMENTS[method](tree)

@@ -58,7 +58,7 @@ def contention(
     with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
         records: list[dict[str, Any]] = []
         with (
-            workload.without_queue(faults, durability.value, place, view.step) as system,
+            workload.temporary_cluster(faults, durability.value, place, view.step) as system,
             observed(system) as servers,
         ):
             for operation in operations or [CounterOperation.FETCH, CounterOperation.INCREMENT]:

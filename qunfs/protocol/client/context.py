@@ -124,6 +124,8 @@ class ClientContext:
 
     It gets the holder's client number and the reason.
     """
+    uses_queue: bool = True
+    """False for a client that backs off after a lost race, as in the paper, instead of waiting in the queue."""
     crowded: set[int] = field(default_factory=set)
     """Objects that others changed while this client last waited in the queue for them."""
     delays: dict[int, float] = field(default_factory=dict)

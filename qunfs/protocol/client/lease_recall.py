@@ -25,7 +25,6 @@ from qunfs.protocol.model.lease import (
 )
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocol_numbers import HEARTBEATS
 
 ASK_EVERY_S: Final = 0.04
 _ROUNDS_MAX: Final = 4
@@ -101,8 +100,7 @@ class Recalls:
         context = self._context
         if row.stage is WriteBackStage.THROUGH or not may_hide_updates(context, lease, row.heartbeats):
             return
-        if context.limits.protocol >= HEARTBEATS:
-            yield from self._call(lease, OVERTAKE)
+        yield from self._call(lease, OVERTAKE)
         if not context.passes.has(lease):
             report_overtaking(context, lease, is_silent)
 
@@ -129,8 +127,7 @@ def call_lease(
             items = yield from ask_replicas(context, [Call(CHECK, objects, NO_ARGUMENT, credentials)])
             answer = items[0].answer().value
         else:
-            version = HEARTBEATS if method == OVERTAKE else 1
-            answer = yield from update(context, Call(method, objects, argument, credentials, obj, version=version))
+            answer = yield from update(context, Call(method, objects, argument, credentials, obj))
     except WrongType:  # The id is not a lease object, so no lease was ever opened there.
         answer = pack((0, LeaseState.RETURNED))
     yield Leave(obj)

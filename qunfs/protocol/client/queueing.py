@@ -7,7 +7,6 @@ from qunfs.protocol.client.context import ClientContext, Running
 from qunfs.protocol.client.history_read import Reading
 from qunfs.protocol.client.update_round import UpdateRound, credible
 from qunfs.protocol.model.messages import IN_TURNS, Enqueue, JointEnqueue, QueryItem, QueryReply
-from qunfs.protocol.model.protocol_numbers import QUEUED_TURNS, QUEUES
 from qunfs.protocol.model.quorum import servers_of
 
 _HOLD_TRIPS: Final = 20
@@ -20,7 +19,7 @@ _WAIT_MAX_S: Final = 20.0
 _WAITS_MAX: Final = 8
 """Number of times that one operation joins the queue before it asks for turns."""
 _RACES_WHILE_SUSPENDED: Final = 2
-"""Races that an operation loses during turns before it tries the queue.  It cannot see when the turns end."""
+"""Races that an operation loses before it tries the queue again, after a wait that has given it no place."""
 _FAIR_TRIPS: Final = 3
 """Round trips that an operation may take for each waiter that is served before it.  One is usual."""
 _LAST_CALLS_SHARE: Final = 0.5
@@ -69,17 +68,14 @@ class Place:
     def is_needed(self, failed: UpdateRound, has_raced: bool = True) -> bool:
         """Record a failed round, and return whether to wait in the queue before the next."""
         context, told = self._context, failed.ticket()
-        if not told and context.limits.protocol < QUEUES:
+        if not told and not context.uses_queue:
             return False
         self._was_out_of_turn = failed.turn() > 0
         if self._was_out_of_turn:
             self._is_overdue = False
             if not self._is_joint:
                 self._waits = 0
-            if context.limits.protocol >= QUEUED_TURNS:
-                return True
-            self._suspend(failed.candidate.objects)
-            return False
+            return True
         if self._asks_if_overdue():
             return False
         self._races_left -= int(failed.contended)
@@ -124,11 +120,11 @@ class Place:
             phase.note_new()
         is_answered = phase.is_nearly_complete()
         passed = phase.passed() if is_answered else -1
-        if not is_answered and self._waits <= _WAITS_MAX and context.limits.protocol >= QUEUED_TURNS:
+        if not is_answered and self._waits <= _WAITS_MAX:
             # Keep the place.  The refusals before and after this wait show whether turns explain it.
             self._is_overdue, self.called_by = not self._was_out_of_turn, 0
             return False
-        if context.limits.protocol >= QUEUED_TURNS and phase.lacks_places():
+        if phase.lacks_places():
             ask_for_turns(context, objects)
         if passed < 0:
             self._suspend(objects)
@@ -147,7 +143,7 @@ class Place:
         return True
 
     def _tickets_for(self, objects: tuple[int, ...]) -> tuple[int, ...]:
-        if len(objects) == 1 or self._context.limits.protocol < QUEUED_TURNS:
+        if len(objects) == 1:
             return ()
         return tuple([self._tickets.setdefault(obj, self._next_time(obj)) for obj in objects])
 

@@ -32,7 +32,6 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import LeaseNotice, LivesReply, Type, Watch
 from qunfs.protocol.model.operation import Answer, Call, Credentials, Registry
 from qunfs.protocol.model.parsing import parse_reply_untrusted
-from qunfs.protocol.model.protocol_numbers import READ_LEASES
 from qunfs.protocol.model.quorum import QuorumSystem
 
 _INCARNATIONS_KEPT: Final = 256
@@ -173,8 +172,12 @@ class Client:
         """Send a request to one server and return a ticket.  The completion's result is the server's reply."""
         return self._submit(ask(server, question), now)
 
+    def stay_out_of_queue(self) -> None:
+        """Back off after a lost race, as in the paper, unless the replicas send this client to the queue."""
+        self._context.uses_queue = False
+
     def submit_watch(self, request: Watch, now: float) -> int:
-        """Start waiting for a hint, and return a ticket.  The completion's result is False if there are no hints."""
+        """Start waiting for a hint, and return a ticket."""
         return self._submit(watch(self._context, request), now)
 
     @property
@@ -188,8 +191,6 @@ class Client:
         Only a client that calls this gets read leases.  It may produce output.
         """
         context = self._context
-        if context.limits.protocol < READ_LEASES:
-            return None
         if context.leases is None:
             context.leases = HeldLeases(self._quorums, self.counters, self.rpc.next_number)
             self.rpc.on_change = context.leases.changing

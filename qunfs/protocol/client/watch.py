@@ -5,7 +5,6 @@ from typing import Final
 from qunfs.protocol.client.context import ClientContext, Running
 from qunfs.protocol.client.quorum_rpc import MatchingReplies, Phase
 from qunfs.protocol.model.messages import Watch
-from qunfs.protocol.model.protocol_numbers import QUEUES
 from qunfs.protocol.model.quorum import QuorumSystem
 
 WATCH: Final = "WATCH"
@@ -13,11 +12,8 @@ _WATCH_S: Final = 20.0
 
 
 def watch(context: ClientContext, request: Watch) -> Running:
-    """Wait for the hint, or for 20 s.  Return False at once if the cluster's protocol has no such request."""
-    if context.limits.protocol < QUEUES:
-        return False
+    """Wait for the hint, or for 20 s."""
     yield _Watching(context.quorums, request)
-    return True
 
 
 class _Watching(Phase):

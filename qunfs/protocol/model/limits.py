@@ -22,9 +22,6 @@ class Limits:
     records_per_history_max: int = 3
     """Maximum number of records in a history: an established one, the last one accepted on top, and a barrier."""
 
-    records_before_refusal_max: int = 3
-    """Unused.  Kept for programs that set it when histories could still grow."""
-
     argument_bytes_max: int = 64 * 1024
     """Maximum size of an argument.  The largest are symlink targets (4 KiB) and xattrs (64 KiB minus framing)."""
 

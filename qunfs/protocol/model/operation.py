@@ -255,7 +255,10 @@ class Registry:
         return other
 
     def register(self, method: Method) -> None:
-        """Add a method for its own protocol and all later ones.  Raises LocalError if name and version are taken."""
+        """Add a method for its own protocol and all later ones.  Raises LocalError if name and version are taken.
+
+        That includes protocols before OLDEST, in which clients of the previous release send some queries.
+        """
         key = (method.name, method.version)
         if key in self._methods:
             raise LocalError(f"method {method.name} version {method.version} is registered twice")

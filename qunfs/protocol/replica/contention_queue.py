@@ -5,7 +5,7 @@ that clients show, and the logical times of the updates that they have made.
 """
 
 from collections import Counter
-from collections.abc import Container, Iterable
+from collections.abc import Iterable
 from functools import partial
 from typing import Final, Generic, TypeVar
 
@@ -172,14 +172,6 @@ class ContentionQueue(Generic[_Origin]):
         for waiter in self._waiters:
             if obj in waiter.objects and waiter.rank > served.rank:
                 waiter.passed += 1
-
-    def dismiss(self, objects: Container[int], now: float) -> None:
-        """Answer the waiters for any of the objects at once, without a place."""
-        dismissed = [one for one in self._waiters if any(obj in objects for obj in one.objects)]
-        self._remove(dismissed, now)
-        for waiter in dismissed:
-            waiter.hold_s = 0.0
-        self.to_call += dismissed
 
     def tick(self, now: float) -> None:
         """Remove the waiters whose clients have used up their time at the front."""

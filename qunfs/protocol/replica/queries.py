@@ -45,8 +45,6 @@ _QUERY: Final = MethodClass.QUERY
 _NO_VERSION: Final = ZERO_TIMESTAMP.pack()
 _CHANGE_BYTES: Final = 1024
 """Cost per kept version, in bytes of reply budget, of opening an older version, which undoes every later change."""
-_SKIPS_DAMAGED: Final = 16
-"""First protocol whose clients do not take every LATER for a full reply, after which they would only ask again."""
 _UNCHANGED: Final = (None, False)
 """Placeholder in a reply for a history that the client already has."""
 
@@ -74,12 +72,11 @@ class Reader:
         bytes_max: int,
         client: int = 0,
         now: float = 0.0,
-        protocol: int = 0,
     ) -> ResultParts:
         """Run a batch of queries.  ``rights`` is None for an unknown client.
 
         Once the reply has reached ``bytes_max``, the remaining queries get the code LATER.  So do those of damaged
-        objects, but if there are no others or ``protocol`` is too old, this raises ObjectDamaged.
+        objects, but if there are no others, this raises ObjectDamaged.
         """
         parts, damaged = ResultParts(), 0
         for item in items:
@@ -94,7 +91,7 @@ class Reader:
             except ObjectDamaged:
                 damaged += 1
                 # Newly found damage may leave half a result.
-                if protocol < _SKIPS_DAMAGED or damaged == len(items) or parts.size != size:
+                if damaged == len(items) or parts.size != size:
                     raise
                 _leave_unanswered(item, Code.LATER, parts)
         return parts

@@ -78,7 +78,6 @@ from qunfs.protocol.model.messages import (
 from qunfs.protocol.model.operation import VOID, Code, MethodClass, Operation, Registry
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
-from qunfs.protocol.model.protocol_numbers import ALLOWANCE_REFUSALS, QUEUED_TURNS, QUEUES, READ_LEASES
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 from qunfs.protocol.model.recent_cache import Recent
 from qunfs.protocol.replica.abandoned_record_limit import AbandonedRecordLimit
@@ -99,7 +98,9 @@ from qunfs.protocol.replica.admission import (
     may_hurry,
     may_list,
     may_move,
+    needs_restamping,
     refusal,
+    uses_outdated_protocol,
 )
 from qunfs.protocol.replica.change_feed_replies import changed_rows, news_of
 from qunfs.protocol.replica.common_clock import CommonClock
@@ -324,7 +325,7 @@ class Replica:
             client = 0 if origin.is_server else origin.principal
             number, message = parse_to_server_untrusted(payload, client, self.store.history)
             reply: bytes | None
-            if self._taking_turns.contests and self.limits.protocol >= QUEUED_TURNS:
+            if self._taking_turns.contests:
                 self._follow_turns(now, wall_ns)
             if isinstance(message, Query):
                 self.counters["queries"] += len(message.items)
@@ -332,7 +333,7 @@ class Replica:
                     self.patience.try_with(client, USELESS_COST, now)
                 rights = self._rights_of(origin)
                 bytes_max = self.limits.reply_bytes_max
-                parts = self._reader.answer(message.items, rights, bytes_max, client, now, self.limits.protocol)
+                parts = self._reader.answer(message.items, rights, bytes_max, client, now)
                 if parts.leasable:
                     self.leases.grant(origin, number, parts.leasable, now)
                 reply = parts.pack(number)
@@ -394,7 +395,7 @@ class Replica:
     def _renew(self, origin: Origin, message: LeaseRenewal, now: float) -> None:
         rights = self._rights_of(origin)
         is_serving = self._unfinished_startup is None or self._unfinished_startup.stage >= Stage.LEARNING
-        if rights is not None and is_serving and self.limits.protocol >= READ_LEASES:
+        if rights is not None and is_serving:
             self.leases.renew(origin, origin.principal, rights, message, now)
 
     def _lease_output(self, now: float, wall_ns: int) -> list[Send]:
@@ -426,28 +427,21 @@ class Replica:
     def _enqueue(
         self, origin: Origin, number: int, message: Enqueue, now: float, tickets: tuple[int, ...] = ()
     ) -> None:
-        """Give the sender a place in the queue, unless the cluster's protocol has none for these objects."""
+        """Give a client a place in the queue, or let it leave.  Any other sender is answered without a place."""
         rights = self._rights_of(origin)
         waiter = Waiter(origin, 0 if origin.is_server else origin.principal, number, message, tickets)
         if not message.hold_ms:
             self._queue.leave(origin, now, message.lot, message.ticket)
             if rights is not None:
                 self._queue.step_back(origin.principal, message.objects, message.ticket, now)
-        elif rights is None or not self._has_queue(message.objects):
+        elif rights is None:
             self._queue.to_call.append(waiter)
         else:
             self._queue.join(waiter, rights, now)
 
-    def _has_queue(self, objects: tuple[int, ...]) -> bool:
-        has_turns = any(obj in self._taking_turns.contests for obj in objects)
-        return self.limits.protocol >= (QUEUED_TURNS if has_turns else QUEUES)
-
     def _follow_turns(self, now: float, wall_ns: int, is_tick: bool = False) -> None:
-        """Let the turns order the queue or, in an older protocol, suspend it."""
-        if self.limits.protocol >= QUEUED_TURNS:
-            self._queue.follow(self._taking_turns, self._common_clock.read(now, wall_ns), now, is_tick)
-        else:
-            self._queue.dismiss(self._taking_turns.contests, now)
+        """Let the turns order the queue."""
+        self._queue.follow(self._taking_turns, self._common_clock.read(now, wall_ns), now, is_tick)
 
     def _call_waiters(self, now: float) -> list[Send]:
         """Send the waiters that are due their objects' present histories."""
@@ -733,6 +727,10 @@ class Replica:
         # Reply BUSY instead of REFUSED, because other replicas may already have the newer cluster.toml.
         if is_early(request.operation, self.limits):
             return UpdateReply(Status.BUSY)
+        if uses_outdated_protocol(request.operation):
+            if needs_restamping(request.operation, wall_ns):
+                return UpdateReply(Status.TIME, answer=b"%d" % wall_ns)
+            return UpdateReply(Status.BUSY)
         text = refusal(rights, request.operation) or lease_refusal(origin.principal, request.operation)
         if text is not None:
             return UpdateReply(Status.REFUSED, answer=text.encode())
@@ -817,7 +815,7 @@ class Replica:
         volume_of, volumes = self._registry.volume_of, {}
         if self.growth.clients and not volume and volume_of is not None:  # A removal deletes the row that tells.
             volumes = {obj: volume_of(obj, view) for obj, view in views.items()}
-        run = run_update(method, operation, request.client, candidate.lt.time, views, self.limits, self._registry)
+        run = run_update(method, operation, request.client, views, self.limits, self._registry)
         if not run.effective:
             self.counters["answered"] += 1
             self._reaper.promises += take_missed_removals(self.store, made, own)
@@ -828,8 +826,7 @@ class Replica:
             return UpdateReply(Status.BUSY)
         if volume and not self.growth.admits(origin.principal, candidate, own, views, wall_ns):
             if operation.method != VOID or len(views) > 1:  # A client must be able to cancel what was refused.
-                is_told = self.limits.protocol >= ALLOWANCE_REFUSALS
-                return UpdateReply(Status.BUSY, answer=OVER_ALLOWANCE if is_told else b"")
+                return UpdateReply(Status.BUSY, answer=OVER_ALLOWANCE)
         elif volumes:
             self.growth.refund(candidate, views, volumes, wall_ns)
         if self._queue.fronts:

@@ -11,8 +11,10 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
+from qunfs.protocol.model.protocol_numbers import OLDEST
 from qunfs.vfs.power_cuts import boot_id
 from tests.support import clusters, other_clock
+from tests.support.commands import run_here
 
 DAY_S = 24 * 3600
 
@@ -28,6 +30,12 @@ def move_ports(directory, kind):
     ports = iter(port for server in free.servers for _, port in server.addresses)
     path = directory / "cluster.toml"
     path.write_text(re.sub(r"(?<=port = )\d+", lambda _: str(next(ports)), path.read_text()))
+
+
+def upgrade(directory):
+    """Raise the protocol of a stopped cluster if this release does not speak it, by the command in CHANGELOG.md."""
+    if cluster.load(directory).protocol < OLDEST:
+        run_here("upgrade", directory, "--finish", "--force")
 
 
 def undo_restart(path):

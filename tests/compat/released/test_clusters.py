@@ -24,9 +24,9 @@ from qunfs.registers import variants
 from qunfs.vfs.journal import JournalFile
 from qunfs.vfs.power_cuts import PowerCuts
 from tests.compat.released.looking import behind, nfs_server, tree
-from tests.compat.released.opening import mounted, move_ports, soon_after, undo_restart, unpack
+from tests.compat.released.opening import mounted, move_ports, soon_after, undo_restart, unpack, upgrade
 from tests.support.clusters import up
-from tests.support.commands import here
+from tests.support.commands import here, told
 from tests.support.programs import PATIENCE_S, QUNFS, done, eventually, needs_fuse
 
 pytestmark = [pytest.mark.full, needs_fuse]
@@ -69,6 +69,7 @@ def old(request, tmp_path_factory):
     move_ports(old.directory, kind)
     undo_restart(old.contents / "journal")
     old.unsent = len(JournalFile(old.contents).backlog().entries)
+    upgrade(old.directory)
     with soon_after(old.place / "seen.json"), up(old.directory), mounted(old.directory) as point:
         old.first, old.blocks = tree(point), (point / "work/blocks").read_bytes()
     with up(old.directory):
@@ -117,6 +118,10 @@ def test_one_can_go_on_writing(old):
 def test_fsck_finds_no_fault(old, monkeypatch):
     monkeypatch.setattr(holder_timeout, "WAIT_S", 0.1)  # The holder of the lease is dead.
     assert "no faults" in done_here("fsck", old.directory)
+
+
+def test_every_database_gets_checksums(old):
+    eventually(lambda: {one["conversion_bytes"] for one in told("upgrade", old.directory)["servers"]} == {0})
 
 
 def test_nfs_clients_keep_their_handles(old):

@@ -11,7 +11,7 @@ import trio
 from qunfs import cluster
 from qunfs.driver.registers import open_registers
 from qunfs.upkeep import job_progress
-from tests.compat.released.opening import move_ports, unpack
+from tests.compat.released.opening import move_ports, unpack, upgrade
 from tests.support.clusters import started
 from tests.support.commands import told
 from tests.support.programs import eventually
@@ -24,6 +24,7 @@ def opened(top, kind):
     """Run the cluster without upkeep, whose jobs would write these records anew."""
     unpack("d9d83a0e", top, kind)
     move_ports(top / kind / "cluster", kind)
+    upgrade(top / kind / "cluster")
     made = cluster.load(top / kind / "cluster")
     with started(made, range(made.n)):
         yield made, json.loads((top / kind / "seen.json").read_text())

@@ -7,7 +7,7 @@ import pytest
 from qunfs import cluster
 from qunfs.cluster.model import LISTEN
 from qunfs.host import disks, processes, serve_options
-from tests.compat.released.opening import move_ports, unpack
+from tests.compat.released.opening import move_ports, unpack, upgrade
 from tests.support.clusters import ASYNC, started
 from tests.support.commands import told
 from tests.support.programs import eventually
@@ -19,6 +19,7 @@ pytestmark = [pytest.mark.full, pytest.mark.usefixtures("patient_clients")]
 def made(tmp_path):
     unpack("6f848d41", tmp_path, "interrupted")
     move_ports(tmp_path / "interrupted", "replicated")
+    upgrade(tmp_path / "interrupted")
     return cluster.load(tmp_path / "interrupted")
 
 
@@ -38,7 +39,7 @@ def test_a_repair_goes_on_and_loaded_contents_are_still_missing(made):
     def problems():
         return {(one["code"], one["server"]) for one in told("status", made.directory)["problem_details"]}
 
-    lasting = {("CONTENTS_NOT_FETCHED", None), ("UPGRADE_UNFINISHED", None), ("DATA_REPAIRED", 1)}
+    lasting = {("CONTENTS_NOT_FETCHED", None), ("DATA_REPAIRED", 1)}
     made.data_directory(3).with_suffix(".mounted").unlink()
     with started(made, range(3)):
         eventually(problems, {*lasting, ("DATA_DAMAGED", 1), ("REPLICA_DOWN", 3), ("BLOCK_SERVER_DOWN", 3)}.__eq__)

@@ -6,7 +6,7 @@ import os
 import pytest
 
 from qunfs.server._checksums import is_sound
-from tests.compat.released.opening import mounted, move_ports, unpack
+from tests.compat.released.opening import mounted, move_ports, unpack, upgrade
 from tests.support.clusters import up
 from tests.support.flipped_bits import stored_rows
 from tests.support.programs import needs_fuse
@@ -26,6 +26,7 @@ def test_an_outdated_file_of_a_restored_folder_stays_unreadable(tmp_path):
     unpack("d604641e", tmp_path, "copied")
     directory = tmp_path / "copied"
     move_ports(directory, "local")
+    upgrade(directory)
     with up(directory), mounted(directory) as point:
         assert (point / "current").read_text() == "only version"
         with pytest.raises(OSError, match=os.strerror(errno.EIO)):

@@ -10,7 +10,7 @@ import pytest
 
 from qunfs import cluster
 from tests.compat.released.looking import tree
-from tests.compat.released.opening import mounted, move_ports, soon_after, unpack
+from tests.compat.released.opening import mounted, move_ports, soon_after, unpack, upgrade
 from tests.support.clusters import up
 from tests.support.programs import done, needs_fuse
 
@@ -26,6 +26,7 @@ def old(tmp_path_factory):
     unpack("9489ef97", top, "replicated")
     directory, seen = top / "replicated/cluster", top / "replicated/seen.json"
     move_ports(directory, "replicated")
+    upgrade(directory)
     shutil.rmtree(directory / "servers/0")  # The resize has retired this server.
     (directory / "clients/client-1/contents/journal").unlink()  # A grace of 0 does not allow for unsent updates.
     with soon_after(seen), up(directory):

@@ -48,11 +48,11 @@ def recording():
         note_call(method, operation, None, views)
         return real(method, operation, views)
 
-    def update(real, method, operation, client, time, views, *rest):
+    def update(real, method, operation, client, views, *rest):
         # Real replicas admit no such update, so their older release never meets the rows that it writes.
         assert protocol_of(operation.version) <= protocol, "this test needs a later protocol"
         note_call(method, operation, client, views)
-        return real(method, operation, client, time, views, *rest)
+        return real(method, operation, client, views, *rest)
 
     def step(real, replica, origin, payload, *times):
         note_message(payload)

@@ -19,14 +19,6 @@ from qunfs.native import BUILDS, ROOT
 from tests.support.programs import qunfs
 
 ARCHIVE = Path(__file__).with_name("previous.tar.xz")
-PROTOCOL_12 = Path(__file__).with_name("protocol-12.tar.xz")
-"""The source of 136d1957, which is not a release. No release has 12 as its newest protocol."""
-PROTOCOL_13 = Path(__file__).with_name("protocol-13.tar.xz")
-"""The source of release 9489ef97."""
-PROTOCOL_14 = Path(__file__).with_name("protocol-14.tar.xz")
-"""The source of release 734cec41."""
-PROTOCOL_15 = Path(__file__).with_name("protocol-15.tar.xz")
-"""The source of release d9d83a0e."""
 SAME_BYTES = Path(__file__).with_name("same_bytes.txt")
 NUMBERS = "qunfs/protocol/model/protocol_numbers.py"
 _NUMBER = re.compile(r"^PROTOCOL: Final = (\d+)$", re.MULTILINE)
@@ -42,8 +34,7 @@ class Release:
 
     @property
     def protocol(self):
-        (numbers,) = self.folder.glob("qunfs/protocol/model/protocol*s.py")  # Earlier releases have protocols.py.
-        return int(_NUMBER.search(numbers.read_text())[1])
+        return int(_NUMBER.search((self.folder / NUMBERS).read_text())[1])
 
     @property
     def how(self):
@@ -73,23 +64,8 @@ def previous(folder):
     """Return the previous release.  It runs this checkout's compiled code if the digests of their sources agree."""
     (builds := folder / BUILDS.relative_to(ROOT)).parent.mkdir(parents=True, exist_ok=True)
     builds.symlink_to(BUILDS)
-    return _unpacked(ARCHIVE, folder, "0.0.6+previous")
-
-
-def protocol_12(folder):
-    return _unpacked(PROTOCOL_12, folder, "0.0.1+protocol12")
-
-
-def protocol_13(folder):
-    return _unpacked(PROTOCOL_13, folder, "0.0.2+protocol13")
-
-
-def protocol_14(folder):
-    return _unpacked(PROTOCOL_14, folder, "0.0.3+protocol14")
-
-
-def protocol_15(folder):
-    return _unpacked(PROTOCOL_15, folder, "0.0.4+protocol15")
+    subprocess.run(["tar", "-xC", folder], input=lzma.decompress(ARCHIVE.read_bytes()), check=True)
+    return _named(folder, "0.0.6+previous")
 
 
 def copy(folder, name="99.0+copy"):
@@ -108,11 +84,6 @@ def successor(folder):
 def change_symlinks(release, protocol):
     change = f"    if call.protocol >= {protocol}:\n        node.attributes.atime = {protocol}\n"
     release.edit("qunfs/objects/naming.py", _SYMLINK, _SYMLINK + change)
-
-
-def _unpacked(archive, folder, name):
-    subprocess.run(["tar", "-xC", folder], input=lzma.decompress(archive.read_bytes()), check=True)
-    return _named(folder, name)
 
 
 def _named(folder, name):

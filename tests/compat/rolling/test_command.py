@@ -1,15 +1,18 @@
 """An operator runs ``qunfs upgrade`` on a cluster of one server, in the right ways and in wrong ones."""
 
 import json
+import shlex
 import shutil
 import socket
 import subprocess
 
 import pytest
 
+import qunfs
 from qunfs import cluster
 from qunfs.cluster.model import LISTEN
 from qunfs.host import processes
+from qunfs.protocol.model.protocol_numbers import OLDEST
 from tests.compat.rolling import releases
 from tests.compat.rolling.releases import NUMBERS, THIS
 from tests.support.programs import eventually, needs_fuse
@@ -31,12 +34,17 @@ def after_next(tmp_path_factory):
     """Return a release that is two protocols ahead, and no longer speaks this one."""
     made = releases.copy(tmp_path_factory.mktemp("after-next"), "100.0+later")
     made.edit(NUMBERS, f"PROTOCOL: Final = {THIS.protocol}\n", f"PROTOCOL: Final = {THIS.protocol + 2}\n")
-    made.edit(NUMBERS, "OLDEST: Final = FIRST\n", "OLDEST: Final = PROTOCOL - 1\n")
+    made.edit(NUMBERS, f"OLDEST: Final = {OLDEST}\n", "OLDEST: Final = PROTOCOL - 1\n")
     return made
 
 
 def told(release, c):
     return json.loads(release.said("upgrade", c, "--json"))
+
+
+def last_command(output):
+    """Return the arguments of the command that ends an output."""
+    return shlex.split(output.rpartition(": qunfs ")[2])
 
 
 def pid_in(c):
@@ -49,23 +57,9 @@ def test_options_that_do_not_go_together_are_wrong_usage(tmp_path, words):
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(
-    ("release", "line"),
-    [
-        ("protocol_12", "protocol = 12\n"),
-        ("protocol_12", ""),
-        ("protocol_13", ""),
-        ("protocol_14", ""),
-        ("protocol_15", ""),
-        ("previous", ""),
-    ],
-    ids=["12", "none", "13", "14", "15", "previous"],
-)
-def test_a_cluster_with_an_older_protocol_starts_and_finishes_its_upgrade(request, tmp_path, release, line):
-    c, old = tmp_path / "c", request.getfixturevalue(release)
+def test_a_cluster_of_the_previous_release_starts_and_finishes_its_upgrade(previous, tmp_path):
+    c, old = tmp_path / "c", previous
     old.said("init", c, "-b", 0)
-    path = c / "cluster.toml"
-    path.write_text(line + path.read_text().replace("protocol = 12\n", ""))
     try:
         said_here("up", c)
         shown = json.loads(said_here("upgrade", c, "--json"))
@@ -77,6 +71,28 @@ def test_a_cluster_with_an_older_protocol_starts_and_finishes_its_upgrade(reques
         assert "no faults" in said_here("fsck", c)
     finally:
         said_here("down", c)
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("line", ["", "protocol = 12\n", f"protocol = {OLDEST - 1}\n"], ids=["none", "12", "last"])
+def test_up_starts_nothing_of_an_older_cluster_and_names_the_command_that_upgrades_it(tmp_path, line):
+    c = tmp_path / "my cluster"
+    cluster.create(c, b=0)
+    path = c / "cluster.toml"
+    path.write_text(line + path.read_text().replace(f"protocol = {THIS.protocol}\n", ""))
+    (c / "cluster.toml.taken").unlink(missing_ok=True)
+    with pytest.raises(qunfs.QunfsError, match="--finish --force"):
+        qunfs.start_cluster(cluster.load(c))
+    upgrade = last_command(THIS.said("up", c, code=1))
+    assert upgrade == ["upgrade", str(c), "--finish", "--force"]
+    assert not list(c.glob("log/*"))
+    up = last_command(THIS.said(*upgrade))
+    assert up == ["up", str(c)]
+    try:
+        THIS.said(*up)
+        assert told(THIS, c)["protocol"] == THIS.protocol
+    finally:
+        THIS.said("down", c)
 
 
 def test_nothing_is_done_to_a_stopped_cluster(c, successor):

@@ -19,8 +19,7 @@ import pytest
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.messages import QUEUE_UP, Type
-from qunfs.protocol.model.protocol_numbers import FIRST, QUEUES, RESIZING, version_in
+from qunfs.protocol.model.protocol_numbers import version_in
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
 from tests.compat.rolling import releases
@@ -39,6 +38,7 @@ RECORDED = (
     "locks",
     "dump",
     "fsck",
+    "resize/test_objects.py",
     *("scan", "protocol/model/test_private_ids.py"),
     *(f"protocol/client/test_{one}.py" for one in ("recheck", "recheck_with_liars")),
     *(f"protocol/replica/test_{one}.py" for one in ("abandoned_record_limit", "duplicate_requests")),
@@ -51,9 +51,7 @@ REPETITIVE = (
     *("delegation/test_write_back_queue.py", "dump/test_lines.py", "locks/test_removed.py"),
     *("nfs/test_cost.py", "nfs/test_round_trips.py"),
 )
-"""Slow files whose calls reach no branch and no result code that the others miss.  Only older protocols record them."""
-RECORDED_RESIZES = ("resize/test_objects.py",)
-"""Run only in protocols that can resize. In earlier ones, their updates would wait forever."""
+"""Slow files whose calls reach no branch and no result code that the others miss."""
 DEFINES_BYTES = re.compile(r"Struct\(|struct\.pack|^_?(\w+_)?(FORMAT|MAGIC)\b|CREATE TABLE", re.MULTILINE)
 ALSO = (
     *("blocks/names", "blocks/encryption", "block_server/losses", "cluster/history"),
@@ -144,14 +142,13 @@ def test_arguments_of_all_kinds_reach_every_method():
     assert reached == set(ARGUMENTS)
 
 
-def record(protocol, calls, left_out=()):
+def record(protocol, calls):
     """Record today's tests in a released protocol.  Those that need a later one fail, which does not matter."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST", "QUNFS_TEST"))}
     words = ["-p", "tests.compat.rolling.recording", "-p", "no:cacheprovider", "--medium", "-q", "--tb=no"]
-    words += [f"--ignore=tests/{one}" for one in (*NOT_RECORDED, *left_out)]
-    tests = RECORDED + (RECORDED_RESIZES if protocol >= RESIZING else ())
+    words += [f"--ignore=tests/{one}" for one in (*NOT_RECORDED, *REPETITIVE)]
     ended = subprocess.run(
-        [sys.executable, "-m", "pytest", *words, *(f"tests/{one}" for one in tests)],
+        [sys.executable, "-m", "pytest", *words, *(f"tests/{one}" for one in RECORDED)],
         env=environment | {"QUNFS_RECORD": str(calls), "QUNFS_RECORD_PROTOCOL": str(protocol)},
         cwd=THIS.folder,
         capture_output=True,
@@ -163,7 +160,7 @@ def record(protocol, calls, left_out=()):
 
 @pytest.fixture(scope="module")
 def recorded(previous, tmp_path_factory):
-    return record(previous.protocol, tmp_path_factory.mktemp("recorded") / "calls", REPETITIVE)
+    return record(previous.protocol, tmp_path_factory.mktemp("recorded") / "calls")
 
 
 def replayed(release, calls):
@@ -214,22 +211,9 @@ def test_contention_makes_only_messages_that_the_previous_release_knows(previous
     assert not differences(replayed(previous, calls), replayed(THIS, calls)), REMEDY
 
 
-@pytest.mark.parametrize("protocol", [QUEUES - 1, QUEUES])
-def test_the_queue_is_used_only_in_its_protocol(protocol):
-    messages = Contended(protocol).messages
-    assert any(payload[0] == Type.ENQUEUE or QUEUE_UP in payload for payload in messages) == (protocol >= QUEUES)
-
-
-@pytest.mark.long
-def test_calls_and_messages_of_older_protocols_mean_the_same_too(previous, tmp_path):
-    for protocol in range(FIRST, previous.protocol):
-        calls = record(protocol, tmp_path / str(protocol))
-        assert not differences(replayed(previous, calls), replayed(THIS, calls)), REMEDY
-
-
 @pytest.mark.long
 def test_the_replay_notices_a_change_unless_it_has_a_new_protocol(previous, successor, recorded, tmp_path):
     before, careless = replayed(previous, recorded), releases.copy(tmp_path)
     assert not differences(before, replayed(successor, recorded))
-    releases.change_symlinks(careless, FIRST)
+    releases.change_symlinks(careless, previous.protocol)
     assert "dir.symlink" in differences(before, replayed(careless, recorded))

@@ -10,7 +10,6 @@ from functools import partial
 
 import pytest
 
-from qunfs.protocol.model.protocol_numbers import _CHECKSUMS, FIRST, HEARTBEATS, OLDEST, QUEUES, READ_LEASES, RESIZING
 from qunfs.protocol.replica.read_leases import QUIET_S
 from tests.compat.rolling import load
 from tests.compat.rolling.releases import THIS
@@ -27,26 +26,6 @@ paced = partial(load.Worker, rest=5)
 def test_from_the_previous_release_to_this_one(previous, successor, tmp_path):
     """Until this checkout has a new protocol, a copy with the next number stands in, so that there is one to finish."""
     roll(previous, THIS if THIS.protocol > previous.protocol else successor, tmp_path, resizes=True, contends=True)
-
-
-@pytest.mark.skipif(OLDEST > FIRST, reason="this release does not run beside programs of protocol 12")
-def test_from_protocol_12_to_this_release(protocol_12, tmp_path):
-    roll(protocol_12, THIS, tmp_path, resizes=True)
-
-
-@pytest.mark.skipif(OLDEST > RESIZING, reason="this release does not run beside programs of protocol 13")
-def test_from_protocol_13_to_this_release(protocol_13, tmp_path):
-    roll(protocol_13, THIS, tmp_path, resizes=True)
-
-
-@pytest.mark.skipif(OLDEST > HEARTBEATS, reason="this release does not run beside programs of protocol 14")
-def test_from_protocol_14_to_this_release(protocol_14, tmp_path):
-    roll(protocol_14, THIS, tmp_path, resizes=True, contends=True)
-
-
-@pytest.mark.skipif(OLDEST > QUEUES, reason="this release does not run beside programs of protocol 15")
-def test_from_protocol_15_to_this_release(protocol_15, tmp_path):
-    roll(protocol_15, THIS, tmp_path, resizes=True, contends=True)
 
 
 def test_from_this_release_to_one_with_the_next_protocol(successor, tmp_path):
@@ -95,9 +74,6 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
 
     def releases():
         return [one["release"] for one in json.loads(new.said("upgrade", c, "--json"))["servers"]]
-
-    def conversion_needs():
-        return {one["conversion_bytes"] for one in json.loads(new.said("upgrade", c, "--json"))["servers"]}
 
     def link_time(name, link):
         (top / name / link).symlink_to("somewhere")
@@ -163,17 +139,13 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
         nfs.start(new)
         after("new clients")
 
-        if resizes and old.protocol < RESIZING:
-            assert "first finish the upgrade" in new.said("resize", c, "-b", 0, code=1)
-        assert any(load.lease_counts(c)) == (old.protocol >= READ_LEASES)
-        assert (0 in conversion_needs()) == (old.protocol >= _CHECKSUMS)
+        assert any(load.lease_counts(c))
         new.said("upgrade", c, "--finish")
         after("finished")
         meet_leases()
         told = json.loads(new.said("upgrade", c, "--json"))
         assert (told["protocol"], told["unfinished"]) == (new.protocol, False)
         assert told["next_step"].startswith("none")
-        eventually(lambda: conversion_needs() == {0})
         if marks_links:
             assert {link_time(name, f"late-{name}") for name in MOUNTS} == {new.protocol}
         if is_raised:

@@ -18,8 +18,10 @@ from qunfs.protocol.client.update_batching import Group, as_member
 from qunfs.protocol.model import operation
 from qunfs.protocol.model.errors import MalformedMessage, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.messages import Status, Type
 from qunfs.protocol.model.operation import CHAIN, GROUP, NO_ARGUMENT, Call, Method, MethodClass, Registry
-from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL, PROTOCOL_END, version_in
+from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.protocol_numbers import FIRST, OLDEST, PROTOCOL, PROTOCOL_END, version_in
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
 from tests.support.harness import CREDENTIALS, Harness, Process
@@ -69,6 +71,8 @@ class Mixed(Harness):
     """All servers but the ``old`` ones run the next release, and all have this release's protocol in their file."""
 
     def __init__(self, old=()):
+        self.statuses = set()
+        """Those of all replies to updates."""
         super().__init__(threshold(1, None), methods_of(PROTOCOL), clients=(1,))
         self.registry = methods_of(NEXT)
         for server in set(ALL) - set(old):
@@ -76,6 +80,13 @@ class Mixed(Harness):
 
     def carry(self, server, origin, payload):
         self.carry_in(0.0001, server, origin, payload)
+
+    def step(self, server, origin, payload):
+        sends = super().step(server, origin, payload)
+        for send in sends:
+            if send.payload[0] == Type.UPDATE_REPLY:
+                self.statuses.add(parse_reply_untrusted(send.payload, ((OBJECT,),), len(ALL))[1].status)
+        return sends
 
     def finish(self, servers=ALL):
         for server in servers:
@@ -189,6 +200,35 @@ def test_a_client_sends_the_next_protocol_only_when_a_quorum_has_greeted_with_it
         for server in ALL:
             core.on_connected(SimpleNamespace(peer=Peer("server", server), protocol=PROTOCOL + (server < raised)))
         assert core._client._context.limits.protocol == (NEXT if raised >= 5 else PROTOCOL)
+
+
+@pytest.mark.parametrize("protocol", [FIRST, OLDEST - 1])
+def test_an_outdated_update_gets_busy(protocol):
+    servers = Mixed()
+    user, before = User(servers, protocol), servers.heads()
+    user.begin(call())
+    servers.wait(0.5)
+    assert (user.done, servers.heads()) == ({}, before)
+    assert servers.statuses == {Status.BUSY}
+
+
+def test_an_outdated_update_is_built_again_in_the_protocol_that_its_client_has_learnt():
+    servers = Mixed()
+    user = User(servers, FIRST)
+    ticket = user.begin(call())
+    user.send_in(PROTOCOL)
+    assert user.end(ticket) == user.read() == bytes([PROTOCOL])
+    assert not user.client.findings()
+
+
+@pytest.mark.parametrize("method", [GROUP, CHAIN])
+def test_a_group_with_an_outdated_member_keeps_waiting(method):
+    servers = Mixed()
+    user, before = User(servers), servers.heads()
+    user.begin(group(method, (call(), PROTOCOL), (call(), OLDEST - 1)))
+    servers.wait(20)
+    assert (user.done, servers.heads()) == ({}, before)
+    assert servers.statuses == {Status.BUSY}
 
 
 @pytest.mark.parametrize("method", [GROUP, CHAIN])

@@ -73,8 +73,8 @@ def failed_groups_are_effective() -> None:
 def groups_not_remembered() -> None:
     """The home forgets a group's answers."""
 
-    def forgetting(real, method, update, client, time, views, *rest):
-        run = real(method, update, client, time, views, *rest)
+    def forgetting(real, method, update, client, views, *rest):
+        run = real(method, update, client, views, *rest)
         if update.members:
             views[update.home].delete(duplicate_requests.key_of(client, update.session))
         return run

@@ -8,7 +8,6 @@ from qunfs.locks.claim_keeper import ClaimKeeper
 from qunfs.locks.competing_claims import CompetingClaims
 from qunfs.locks.poll_pacing import PollPacing
 from qunfs.objects import locks
-from qunfs.protocol.client import watch
 from qunfs.protocol.client.watch import _Watching
 from qunfs.protocol.replica.row_watches import RowWatches
 from qunfs.vfs.lock_coherence import TrioRuntime
@@ -49,12 +48,6 @@ def hints_never_come() -> None:
 def any_two_replicas_wake_a_waiter() -> None:
     """A liar makes every waiter poll without a pause."""
     replace(_Watching.judge, lambda self, _final: self.replies > 1 or None)
-
-
-@mutant("1: hints from protocol 15", WHERE, f"{HINTS}::test_older_protocols_have_no_hints")
-def all_protocols_have_hints() -> None:
-    """Replicas of the previous release get a message that they do not know."""
-    watch.QUEUES = 0
 
 
 @mutant("1: waiters with hints poll too", WHERE, f"{TESTS}::test_waiters_that_get_hints_still_skip_a_dead_one")
@@ -101,13 +94,15 @@ def unlocks_are_sent_at_once() -> None:
 @mutant("4: a waiter gets only an offer", WHERE, DEAD)
 def waiters_get_ranges_outright() -> None:
     """A dead waiter stalls the others like a dead holder."""
-    locks.QUEUES = 1 << 16
 
+    def outright(real, self, last):
+        real(self, last)
+        for claim in self.claims.values():
+            for span in list(claim.offered):
+                claim.offered.remove(span)
+                claim.take(span)
 
-@mutant("4: from protocol 15", WHERE, f"{TESTS}::test_older_protocols_make_no_offers")
-def all_protocols_make_offers() -> None:
-    """Replicas of two releases diverge."""
-    locks.QUEUES = 0
+    wrap(locks._FileLockState.serve, outright)
 
 
 @mutant("4: an offer is reserved", WHERE, f"{TESTS}::test_an_offered_range_is_not_free")

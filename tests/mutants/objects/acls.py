@@ -2,7 +2,7 @@
 
 import copy
 
-from qunfs.objects import acl, attributes, naming, permissions, revocations, state, unlinked_files, xattr
+from qunfs.objects import acl, naming, permissions, revocations, state, unlinked_files, xattr
 from qunfs.objects.invocation import Node
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -92,21 +92,6 @@ def exclusive_creations_escape_default_acls() -> None:
 def acls_keep_set_gid() -> None:
     """An owner outside the file's group makes a set-gid file executable with an ACL."""
     returns(permissions.in_group, True, inside=xattr.set_acl)
-
-
-@mutant("only protocol 14 sets ACLs", WHERE, f"{TESTS}::test_protocol_13_obeys_acls_and_cannot_set_them")
-def old_protocols_set_acls() -> None:
-    """Protocol 13 stores rows that its release cannot read."""
-    replace(xattr._is_acl, lambda _call, name: name in acl.NAMES)
-
-
-@mutant("all protocols obey ACLs", WHERE, f"{TESTS}::test_protocol_13_obeys_acls_and_cannot_set_them")
-def old_protocols_ignore_acls() -> None:
-    """Protocol 13 judges a write by the mode alone."""
-    wrap(
-        attributes._check,
-        lambda real, call, found, new: real(call, found if call.protocol > 13 else _altered(found, acl=b""), new),
-    )
 
 
 @mutant("root hashes follow the ACL", WHERE, f"{TESTS}::test_root_hashes_follow_the_acl")

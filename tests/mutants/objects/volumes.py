@@ -4,8 +4,6 @@ from dataclasses import replace as changed
 
 from qunfs.nfs import types
 from qunfs.objects import (
-    REGISTRY,
-    attributes,
     dump_loading,
     naming,
     permissions,
@@ -20,7 +18,6 @@ from qunfs.objects.ids import is_valid
 from qunfs.protocol.model import private_ids
 from qunfs.protocol.model.messages import Status, UpdateReply
 from qunfs.protocol.model.operation import FINAL_KEY
-from qunfs.protocol.model.protocol_numbers import SHARING
 from qunfs.protocol.replica import admission
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.state_machine import Replica
@@ -139,18 +136,6 @@ def results_depend_on_rights() -> None:
     wrap(admission.leaves_volume, leaves, inside=Replica._method)
 
 
-@mutant("inheritance in any protocol", WHERE, f"{TESTS}::test_new_objects_inherit_the_volume_in_every_protocol")
-def old_protocols_inherit_no_volume() -> None:
-    """A file that is created in protocol 13 lies in no volume."""
-
-    def new(real, call, *rest):
-        made = real(call, *rest)
-        made.volume *= call.protocol >= SHARING
-        return made
-
-    wrap(attributes.new_attributes, new)
-
-
 @mutant("names only in the own volume", WHERE, f"{TESTS}::test_no_name_crosses_a_border")
 def links_cross_volumes() -> None:
     """A file gets a second name in another volume."""
@@ -201,23 +186,7 @@ def volumes_nest() -> None:
     wrap(volumes.make, make)
 
 
-@mutant(
-    "only protocol 14 makes volumes",
-    WHERE,
-    f"{TESTS}::test_only_root_makes_a_volume_of_an_empty_directory_outside_all_volumes",
-)
-def old_protocols_make_volumes() -> None:
-    """A volume is made while older replicas still run."""
-    REGISTRY.register(changed(REGISTRY.find(volumes.MAKE, SHARING), version=1))
-
-
-@mutant("only protocol 14 makes volumes", WHERE, f"{TESTS}::test_load_takes_a_valid_volume_and_only_in_its_protocol")
-def old_protocols_load_volumes() -> None:
-    """A load stores rows that older replicas refuse."""
-    wrap(dump_loading._put, lambda real, view, piece, protocol: real(view, piece, SHARING))
-
-
-@mutant("a volume is a directory", WHERE, f"{TESTS}::test_load_takes_a_valid_volume_and_only_in_its_protocol")
+@mutant("a volume is a directory", WHERE, f"{TESTS}::test_load_takes_only_a_valid_volume")
 def any_number_is_loaded_as_a_volume() -> None:
     """A load accepts the root or a file as a volume."""
     returns(dump_loading._check_extension, None)

@@ -2,7 +2,6 @@
 
 from qunfs.protocol.store import loading, object_counts
 from qunfs.server import _checksums, _damaged_rows
-from qunfs.server.compaction import CompactionScheduler
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
@@ -98,18 +97,3 @@ def rows_scanned_once() -> None:
 def cycles_loaded() -> None:
     """Pruning loops for ever."""
     returns(loading._has_cycle, False)
-
-
-@mutant(
-    "checksums wait for protocol 17",
-    "docs/reference/formats.md, compatibility",
-    "tests/server/test_compaction.py::test_checksums_are_added_when_wanted_and_again_after_a_failure",
-)
-def checksums_added_early() -> None:
-    """The previous release cannot open the data of an unfinished upgrade."""
-
-    def wanting(real, self, *arguments):
-        self.wants_checksums = True
-        real(self, *arguments)
-
-    wrap(CompactionScheduler.look, wanting)

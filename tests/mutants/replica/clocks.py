@@ -80,12 +80,6 @@ def mtime_follows_a_future_ctime() -> None:
     invocation.is_misdated = _never
 
 
-@mutant("from protocol 16", WHERE, MTIME)
-def mtime_returns_in_any_protocol() -> None:
-    """Replicas of two releases compute different versions."""
-    invocation.CORRECTED_CLOCKS = 0
-
-
 @mutant("a write has the present time", WHERE, WRITES)
 def writes_follow_a_future_ctime() -> None:
     """A file's mtime stays in the future."""

@@ -166,18 +166,6 @@ def a_waiter_takes_one_place() -> None:
     )
 
 
-@_rule("turns suspend the queue of protocol 15", "test_turns_suspend_the_queue_of_protocol_15")
-def waiters_stay_during_turns() -> None:
-    """A rival at the front bars the client whose turn it is."""
-    returns(ContentionQueue.dismiss, None)
-
-
-@_rule("the queue needs its protocol", "test_old_clusters_servers_and_unknown_clients_get_no_place")
-def old_clusters_have_a_queue() -> None:
-    """A rival bars clients that cannot queue."""
-    replace(Replica._has_queue, lambda self, objects: True)
-
-
 @_rule("wasted time is limited", "test_a_client_that_wastes_its_time_at_the_front_gets_a_tenth")
 def wasted_time_is_free() -> None:
     """A read-only client holds the front for most of the time, until somebody asks for turns."""

@@ -104,12 +104,6 @@ def repair_holds_up_successors() -> None:
     wrap(Beginning._reporting, lambda real, self, test: real(self, startup._is_whole), inside=Beginning._can_be_rebuilt)
 
 
-@mutant("older clients get whole batches", DAMAGE, f"{TESTS}::test_older_clients_get_no_batch_with_gaps")
-def damage_is_skipped_in_any_protocol() -> None:
-    """A client of protocol 15 repeats a query for ever."""
-    wrap(Reader.answer, lambda real, self, *args: real(self, *args[:5], 16))
-
-
 @mutant("repairs begin few incarnations", RULE, f"{TESTS}::test_a_failing_disk_begins_few_incarnations")
 def repair_without_pause() -> None:
     """A failing disk keeps all clients asking again."""

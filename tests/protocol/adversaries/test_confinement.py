@@ -31,6 +31,7 @@ from qunfs.protocol.model.history import ZERO_TIMESTAMP
 from qunfs.protocol.model.lease import object_of
 from qunfs.protocol.model.messages import Chore, Status, Type
 from qunfs.protocol.model.operation import CHAIN, GROUP, TYPE_KEY, Code, MethodClass
+from qunfs.protocol.model.protocol_numbers import is_outdated
 from qunfs.registers import messages as registers
 from qunfs.registers.records import key_of, new_record
 from qunfs.registers.variants import u_dissemination
@@ -208,7 +209,8 @@ def _method_cases():
     table = _methods() | _own_methods(registry)
     assert {*table, GROUP, CHAIN} == {name for name, _ in registry._methods}, "state a rule for each method"
     for (name, version), method in registry._methods.items():
-        if name in table:
+        is_never_run = method.kind is MethodClass.UPDATE and is_outdated(version)
+        if name in table and not is_never_run:
             rule, *call = table[name]
             for batch in ("",) if method.alone or method.kind is MethodClass.QUERY else ("", GROUP, CHAIN):
                 yield (name, version, batch), rule, partial(_runs, registry, method, version, batch, *call)

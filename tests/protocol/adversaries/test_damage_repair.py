@@ -1,6 +1,5 @@
 """A replica fetches its damaged objects again (docs/internals/protocol.md, "Repairing damaged objects")."""
 
-from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -72,11 +71,9 @@ def stage() -> Damage:
 
 
 @pytest.mark.parametrize("b", [0, 1])
-@pytest.mark.parametrize("protocol", [15, 16])
-def test_servers_repair_different_objects_at_once(b, protocol) -> None:
+def test_servers_repair_different_objects_at_once(b) -> None:
     stage = Damage(b)
     for server, obj in enumerate(stage.objects):
-        stage.replicas[server].limits = replace(stage.replicas[server].limits, protocol=protocol)
         stage.damage(server, obj)
     stage.go(3.0)
     assert all(map(stage.is_whole, stage.benign))
@@ -266,11 +263,9 @@ def test_the_note_of_a_repair_keeps_its_bytes(stage) -> None:
     assert [stage.stores[server].note(b"repaired") for server in (0, 1)] == [b"1", b""]
 
 
-@pytest.mark.parametrize("protocol", [15, 16])
-def test_older_clients_get_no_batch_with_gaps(stage, protocol) -> None:
-    stage.replicas[0].limits = replace(stage.replicas[0].limits, protocol=protocol)
+def test_a_batch_is_answered_around_a_damaged_object(stage) -> None:
     stage.damage(0, A, repair=False)
-    assert (stage.batch(), stage.replicas[0].counters["damaged_refused"] > 0) == (2, protocol == 15)
+    assert (stage.batch(), stage.replicas[0].counters["damaged_refused"]) == (2, 0)
 
 
 def test_a_failing_disk_begins_few_incarnations(stage) -> None:

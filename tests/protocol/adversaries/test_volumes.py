@@ -23,7 +23,6 @@ from qunfs.objects.volumes import MAKE
 from qunfs.own_types.ids import id_of
 from qunfs.protocol.model.messages import Roll, Status, Type
 from qunfs.protocol.model.operation import CHAIN, GROUP, Code, Context
-from qunfs.protocol.model.protocol_numbers import SHARING
 from qunfs.protocol.store.interface import NO_ROWS, Overlay
 from tests.support import delegation_calls as calls
 from tests.support.confined import (
@@ -208,7 +207,6 @@ def test_only_root_makes_a_volume_of_an_empty_directory_outside_all_volumes():
     site = VolumeHarness()
     site.do("dir.mkdir", (ROOT, NEW_DIR), (ROOT, b"new", NEW_DIR, MODE))
     assert site.status_of(MAKE, (NEW_DIR,), who=USER) is nfsstat3.NFS3ERR_PERM
-    assert site.update(MAKE, (NEW_DIR,), version=SHARING - 1).status is Status.REFUSED
     unchanged = {
         ROOT: XDEV,
         SUB: XDEV,
@@ -223,14 +221,12 @@ def test_only_root_makes_a_volume_of_an_empty_directory_outside_all_volumes():
     assert site.attributes(NEW_DIR).volume == NEW_DIR
 
 
-def test_load_takes_a_valid_volume_and_only_in_its_protocol():
+def test_load_takes_only_a_valid_volume():
     def put(volume):
         attributes = (1, 0o644, 1, *[0] * 8, b"", 0, 0, volume, b"", b"")
         return "load.put", (NEW,), (((NEW, attributes, b"", (), 0, 0, ()),),)
 
     site = VolumeHarness()
-    for version in VERSIONS[: VERSIONS.index(SHARING)]:
-        assert site.update(*put(TOP), version).code is Code.BAD_ARGUMENT
     for volume in (ROOT, FILE, mailbox_of(CLIENT), -1):
         assert site.status_of(*put(volume)) is nfsstat3.NFS3ERR_INVAL
     site.do(*put(TOP))

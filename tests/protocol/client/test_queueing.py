@@ -15,7 +15,6 @@ from qunfs.protocol.model.lease import CHECK, LEASE_BYTES
 from qunfs.protocol.model.messages import HEADER, QUEUE_UP, AskTurns, Enqueue, Status, Type, UpdateReply
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
-from qunfs.protocol.model.protocol_numbers import QUEUED_TURNS, QUEUES
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica import time_slicing
 from qunfs.protocol.replica.contention_queue import HOLD_MAX_S
@@ -92,7 +91,7 @@ def _with_ledgers(**options):
     site = Crowd(**options)
     site.registry = SIMULATED
     for server in range(6):
-        site.start(server).limits = site.limits
+        site.start(server)
     return site
 
 
@@ -161,9 +160,8 @@ def test_updates_of_several_objects_do_not_deadlock():
     _with_ledgers().add(10, Mover).check(55)
 
 
-@pytest.mark.parametrize(("protocol", "asked"), [(QUEUES, 1), (QUEUED_TURNS, 0)])
-def test_a_joint_update_gets_through_if_only_one_of_its_objects_has_turns(protocol, asked):
-    site = _with_ledgers(protocol=protocol)
+def test_a_joint_update_gets_through_if_only_one_of_its_objects_has_turns():
+    site = _with_ledgers()
     for rival in range(12):  # Each may spend a tenth of the time at the front.
         Rival(site, rival, "last_tickets", 61)
     for server in range(6):
@@ -172,35 +170,35 @@ def test_a_joint_update_gets_through_if_only_one_of_its_objects_has_turns(protoc
     joint = site.add(3, Appender).add(1, JointAppender).workers[-1]
     site.until(lambda: joint.done, 4.0)
     assert joint.client.counters["turns awaited"] > 0
-    assert joint.client.counters["turns asked for"] == asked
+    assert joint.client.counters["turns asked for"] == 0
 
 
 @pytest.mark.pure
 def test_a_crowd_returns_to_the_queue_when_turns_end(monkeypatch):
     monkeypatch.setattr(time_slicing, "_DURATION_S", 1.5)
-    site = Crowd(protocol=QUEUES).add(20)
+    site = Crowd().add(20)
     site.run(0.2)
     for server in range(6):
         site.carry(server, Origin(False, 99, 1), AskTurns((FOUGHT_FOR,), True).pack(0))
     site.run(1.0)
-    assert not any(replica._queue.fronts for replica in site.replicas.values())
+    assert any(worker.client.counters["turns awaited"] for worker in site.workers)
     site.check(warm_up_s=1.6)
 
 
-def test_nobody_queues_in_a_cluster_of_the_previous_protocol():
-    site = Crowd(protocol=QUEUES - 1).add(3)
+def test_clients_can_stay_out_of_the_queue():
+    site = Crowd(uses_queue=False).add(3)
     assert sum(site.measure(0.5)) > 0
     assert sum(worker.client.counters["repairs"] for worker in site.workers) > 0
     assert Type.ENQUEUE not in {payload[0] for _, _, payload in site.sent}
 
 
-def test_without_contention_the_requests_are_those_of_the_previous_protocol():
+def test_without_contention_the_queue_costs_no_request():
     sent = []
-    for protocol in (QUEUES - 1, QUEUES):
-        site = Crowd(protocol=protocol)
+    for uses_queue in (False, True):
+        site = Crowd(uses_queue=uses_queue)
         Worker(site, 1), Worker(site, 2, 7_000), Reader(site, 3, 7_001)
         site.run(0.2)
-        sent.append([(server, origin, data[:5], len(data)) for server, origin, data in site.sent])  # Versions differ.
+        sent.append([(server, origin, data[:5], len(data)) for server, origin, data in site.sent])
     assert sent[0] == sent[1] != []
 
 

@@ -5,10 +5,8 @@ from dataclasses import replace
 import pytest
 
 from qunfs.protocol.model.history import Kind
-from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import IN_TURNS, QUEUE_UP, AskTurns, Enqueue, JointEnqueue, Status
 from qunfs.protocol.model.parsing import parse_reply_untrusted
-from qunfs.protocol.model.protocol_numbers import QUEUES
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.contention_queue import CALLS_MAX, PLACES_MAX
 from qunfs.protocol.replica.state_machine import Origin
@@ -326,21 +324,8 @@ def test_a_waiter_with_one_ticket_is_not_held_back_by_its_other_object():
     assert site.join(ONE, 1, (A, B)) == [(ONE, b"0")]
 
 
-def test_turns_suspend_the_queue_of_protocol_15():
+@pytest.mark.parametrize("origin", [Origin(True, 1, 7), Origin(False, 77, 7)])
+def test_servers_and_unknown_clients_get_no_place(origin):
     site = Site()
-    site.replica.limits = replace(site.replica.limits, protocol=QUEUES)
-    site.join(ONE, 1)
-    site.join(TWO, 2)
-    assert site.calls(site.step(0, THREE, AskTurns((A,), True).pack(0))) == [(ONE, b""), (TWO, b"")]
-    assert site.join(ONE, 1) == [(ONE, b"")]
-
-
-@pytest.mark.parametrize(
-    ("origin", "protocol"), [(ONE, QUEUES - 1), (Origin(True, 1, 7), QUEUES), (Origin(False, 77, 7), QUEUES)]
-)
-def test_old_clusters_servers_and_unknown_clients_get_no_place(origin, protocol):
-    site = Site()
-    site.replica.limits = replace(site.replica.limits, protocol=protocol)
     assert site.join(origin, (1 << 64) - 1, hold_ms=(1 << 64) - 1) == [(origin, b"")]
-    site.replica.limits = DEFAULT_LIMITS
     assert site.update(TWO)[0].status is Status.ACCEPTED

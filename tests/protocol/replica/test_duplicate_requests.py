@@ -20,7 +20,6 @@ from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call, Code, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocol_numbers import version_in
 from qunfs.protocol.replica import duplicate_requests
 from qunfs.protocol.replica.duplicate_requests import SWEPT_MAX, key_of, outdated_bytes
 from qunfs.protocol.replica.execution import run_update
@@ -55,11 +54,11 @@ class Home:
     def __init__(self):
         self.view = Overlay(MemoryRows(), b"", {})
 
-    def run(self, session, time, client=1, sequence=1, version=0, **more):
-        call = ((COUNTER,), ("counter",), INCREMENT.method, version or DEFAULT_LIMITS.protocol, pack(None), USER)
+    def run(self, session, time, client=1, sequence=1, **more):
+        call = ((COUNTER,), ("counter",), INCREMENT.method, DEFAULT_LIMITS.protocol, pack(None), USER)
         wire = Operation(*call, START + time, COUNTER, session.to_bytes(16), sequence, **more).wire
         method, operation = REGISTRY.find(INCREMENT.method, 1), parse_operation_untrusted(wire)
-        run = run_update(method, operation, client, 1, {COUNTER: self.view}, DEFAULT_LIMITS, REGISTRY)
+        run = run_update(method, operation, client, {COUNTER: self.view}, DEFAULT_LIMITS, REGISTRY)
         return msgpack.unpackb(run.answer) if run.code is Code.OK else run.code
 
     def entries(self):
@@ -333,21 +332,20 @@ def test_all_clocks_may_be_set_back_together():
     _require_arrival(stage, holder)
 
 
-@pytest.mark.parametrize(("protocol", "retried"), [(15, Code.FORGOTTEN), (16, 257)])
-def test_entries_from_the_future_are_evicted_first(protocol, retried):
-    home, version = Home(), version_in(protocol, 1)
+def test_entries_from_the_future_are_evicted_first():
+    home = Home()
     for session in range(256):
         home.run(session, 365 * DAY)
     assert home.run(0, 0, sequence=2) == 257
-    home.run(256, MINUTE, version=version)
-    assert home.run(0, 0, sequence=2) == retried
+    home.run(256, MINUTE)
+    assert home.run(0, 0, sequence=2) == 257
 
 
 def test_a_few_entries_from_the_future_are_kept():
-    home, version = Home(), version_in(16, 1)
+    home = Home()
     assert home.run(0, 0, since=START + DAY) == 1
     for session in range(1, 260):
-        home.run(session, session * 1000, version=version)
+        home.run(session, session * 1000)
     assert home.run(0, 0, since=START + DAY) == 1
 
 

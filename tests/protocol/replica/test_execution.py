@@ -37,7 +37,7 @@ class Objects:
         """Run an update as a replica does, keeping its version when there is one."""
         self._time += 1
         views = self.views(operation.objects)
-        execution = run_update(_method(operation), operation, client, self._time, views, DEFAULT_LIMITS)
+        execution = run_update(_method(operation), operation, client, views, DEFAULT_LIMITS)
         if execution.effective:
             lt = timestamp(self._time, client=client)
             for obj, view in views.items():

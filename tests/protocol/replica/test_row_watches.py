@@ -1,18 +1,14 @@
 """Hints for waiting lockers, from real replicas to a real client (docs/internals/locks.md, "Waiting")."""
 
-from dataclasses import replace
-
 import pytest
 
 from qunfs.locks.ranges import EVERYTHING
 from qunfs.objects.ids import ROOT, type_of
 from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, badge_of
 from qunfs.objects.locks import PUBLISH
-from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import StatusReply, Watch
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocol_numbers import QUEUES
 from qunfs.protocol.replica import row_watches
 from qunfs.protocol.replica.row_watches import RowWatches
 from tests.support.delegation_calls import NEW, USER, chmod, create
@@ -56,10 +52,10 @@ def test_only_the_next_waiter_gets_a_hint_and_only_when_it_is_due(lockers):
     assert first.client.overdue(first.now()) == []
     publish(holder)
     holder.harness.wait(0.1)
-    assert first.completions[due].result is True
+    assert first.completions[due].error is None
     assert later not in second.completions
     holder.harness.wait(20)
-    assert second.completions[later].result is True
+    assert second.completions[later].error is None
 
 
 def test_an_offer_that_came_first_is_not_missed(lockers):
@@ -86,14 +82,6 @@ def test_a_liar_and_a_replica_that_is_behind_wake_nobody(lockers):
     first.receive(next(s for s in range(6) if not phase.replied >> s & 1), StatusReply({}).pack(phase.number))
     first.harness.wait(1)
     assert ticket not in first.completions
-
-
-def test_older_protocols_have_no_hints(lockers):
-    _, first, _ = lockers
-    first.client.use_limits(replace(DEFAULT_LIMITS, protocol=QUEUES - 1))
-    sent = first.client.rpc.counters["requests"]
-    assert first.completions[watch(first)].result is False
-    assert first.client.rpc.counters["requests"] == sent
 
 
 @pytest.mark.pure

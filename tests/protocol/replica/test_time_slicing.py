@@ -12,7 +12,6 @@ from qunfs.protocol.client.repair_plan import Inline
 from qunfs.protocol.client.update_round import _InlineRepairRound, _note_complaints
 from qunfs.protocol.model.history import ZERO, Kind
 from qunfs.protocol.model.messages import AskTurns, Status, Type, UpdateReply
-from qunfs.protocol.model.protocol_numbers import QUEUES
 from qunfs.protocol.replica import time_slicing
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.replica.time_slicing import SLOT_S, Turns
@@ -263,9 +262,9 @@ def test_a_rival_that_only_queues_leaves_a_correct_client_half_its_speed(strateg
     assert worker.done > 0.5 * 6.0 / 0.011
 
 
-@pytest.mark.parametrize("protocol", [QUEUES - 1, QUEUES])
-def test_correct_clients_are_all_served_and_lose_little(protocol: int) -> None:
-    site = ContentionHarness(APART, 0.005, protocol=protocol)
+@pytest.mark.parametrize("uses_queue", [False, True])
+def test_correct_clients_are_all_served_and_lose_little(uses_queue: bool) -> None:
+    site = ContentionHarness(APART, 0.005, uses_queue=uses_queue)
     alone = Worker(site, 9, ELSEWHERE)
     workers = [Worker(site, number) for number in range(1, 6)]
     site.run(6.0)
@@ -294,7 +293,7 @@ def _sent_by(site: ContentionHarness, client: int) -> list[bytes]:
 
 def test_a_client_keeps_its_turn_on_all_objects_whenever_it_reads() -> None:
     """A step on one object alone would leave the others to whoever asks next."""
-    site = ContentionHarness(round_trip=0.06, liars=(0,), protocol=QUEUES)  # Later, its place in the queue does that.
+    site = ContentionHarness(round_trip=0.06, liars=(0,), uses_queue=False)  # A place in the queue does that too.
     sent, worker = _sent_by(site, 1), Worker(site, 1)
     for rival in range(3):
         Rival(site, rival, "barriers")

@@ -1,42 +1,16 @@
-"""Running servers add checksums when an upgrade is finished, and repair a row that goes bad under them."""
-
-import re
+"""Running servers repair a row that goes bad under them."""
 
 import pytest
 
 from qunfs import cluster
 from qunfs.host import processes
 from qunfs.protocol.store.layout import STATE, key_of
-from qunfs.server._checksums import is_sound
 from tests.support.clusters import up
 from tests.support.commands import here, run_here, told
 from tests.support.flipped_bits import flip, stored_rows
 from tests.support.programs import eventually
 
 pytestmark = [pytest.mark.full, pytest.mark.usefixtures("patient_clients")]
-
-
-def needs(made):
-    return [one["conversion_bytes"] for one in told("upgrade", made.directory)["servers"]]
-
-
-def has_checksums(made):
-    return {is_sound(*row) for row in stored_rows(made.data_directory(0))}
-
-
-def test_checksums_wait_for_the_end_of_the_upgrade(tmp_path):
-    run_here("init", tmp_path / "c", "-b", 0)
-    file = tmp_path / "c/cluster.toml"
-    file.write_text(re.sub(r"(?m)^protocol = \d+", "protocol = 16", file.read_text()))
-    with up(tmp_path / "c") as made:
-        run_here("compact", made.directory)
-        assert all(needs(made))
-    assert has_checksums(made) == {False}
-    with up(tmp_path / "c") as made:
-        run_here("upgrade", made.directory, "--finish")
-        eventually(lambda: needs(made) == [0])
-        run_here("fsck", made.directory)
-    assert has_checksums(made) == {True}
 
 
 @pytest.mark.parametrize("t", [0, 1])

@@ -2,7 +2,7 @@
 
 Five clients run.  One increments a shared counter.  Between zero and four of the others use the shared counter too, and
 the rest use private counters.  Before each increment, a client discards its cached histories, like a client that has
-never accessed the counter.  The cluster has no queue, so clients that lose a race back off as in the paper.
+never accessed the counter.  Clients that lose a race back off as in the paper, instead of waiting in the queue.
 
 Response times include every operation that started within the measured window, even if it ended later.  Otherwise an
 operation that is starved until the end of the window would not be counted.
@@ -10,7 +10,8 @@ operation that is starved until the end of the window would not be counted.
 
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
-from dataclasses import asdict, replace
+from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -22,40 +23,25 @@ from qunfs.bench.harness.runs import Servers, Tell, Timing, combined, loops, und
 from qunfs.bench.system import System, temporary_replicas
 from qunfs.bench.workloads.counters.counter import MODULE
 from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, CounterClientParameters
-from qunfs.cluster import Cluster
-from qunfs.cluster.file import load, text_of
-from qunfs.cluster.model import FILE_NAME
-from qunfs.protocol.model.protocol_numbers import QUEUES
 
 CLIENTS: Final = 5
 CONTENDING_MAX: Final = CLIENTS - 1
 GROUPS: Final = ("shared", "contending", "isolated")
 
 
-def without_queue(b: int, durability: str, place: Path | None, on_step: Tell) -> AbstractContextManager[System]:
-    """Return a temporary cluster for this benchmark, with the last protocol that has no queue."""
-
-    def amend(made: Cluster) -> Cluster:
-        (made.directory / FILE_NAME).write_text(text_of(replace(made, protocol=QUEUES - 1)))
-        return load(made.directory)
-
-    return temporary_replicas(b, durability, place, on_step, clients=CLIENTS, amend=amend)
+def temporary_cluster(b: int, durability: str, place: Path | None, on_step: Tell) -> AbstractContextManager[System]:
+    """Return a temporary cluster with this benchmark's clients."""
+    return temporary_replicas(b, durability, place, on_step, clients=CLIENTS)
 
 
 def tasks_of(system: System, operation: str, contending: int) -> list[CounterClientParameters]:
     """Return the five clients' tasks.  The first client and the next ``contending`` ones use the shared counter."""
     names = [client.name for client in system.cluster.clients]
-    tasks = [
-        CounterClientParameters(str(system.cluster.directory), names[0], (FIRST_COUNTER,), "increment", uncached=True)
-    ]
+    task = partial(CounterClientParameters, str(system.cluster.directory), uses_queue=False)
+    tasks = [task(names[0], (FIRST_COUNTER,), "increment", uncached=True)]
     for i in range(CONTENDING_MAX):
         counter = FIRST_COUNTER if i < contending else FIRST_COUNTER + 1 + i
-        uncached = operation == "increment"
-        tasks.append(
-            CounterClientParameters(
-                str(system.cluster.directory), names[(1 + i) % len(names)], (counter,), operation, uncached=uncached
-            )
-        )
+        tasks.append(task(names[(1 + i) % len(names)], (counter,), operation, uncached=operation == "increment"))
     return tasks
 
 

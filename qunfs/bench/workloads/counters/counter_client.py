@@ -43,6 +43,8 @@ class CounterClientParameters:
     """Whether the client discards the replicas' cached version histories of a counter before each increment."""
     names: tuple[str, ...] = ()
     """A client name for each simulated client, which then has its own connections.  If empty, all use ``client``."""
+    uses_queue: bool = True
+    """Whether a client that loses a race waits in the replicas' queue.  Otherwise it backs off."""
 
 
 async def run(fields: dict[str, Any]) -> None:
@@ -51,6 +53,9 @@ async def run(fields: dict[str, Any]) -> None:
     cluster = load_cluster(Path(task.cluster))
     connect = partial(open_client, cluster, registry=REGISTRY)
     async with closed_loop.connected(connect, task.names or [task.client], cluster.n) as cores:
+        if not task.uses_queue:
+            for core in cores:
+                core.stay_out_of_queue()
         pairs = list(zip(cycle(cores), task.counters))
         loops = [loop_of(core, counter, task.operation, task.spread, task.uncached) for core, counter in pairs]
         await _prepare(pairs, task)  # This also reveals setup errors before the measurement starts.

@@ -33,7 +33,7 @@ def test_contenders_retry_without_the_queue_as_in_the_paper(tmp_path, monkeypatc
 
     counters = {}
     monkeypatch.setattr(contention, "loops", recorded)
-    with contention.without_queue(1, "async", tmp_path, print) as system, observed(system) as servers:
+    with contention.temporary_cluster(1, "async", tmp_path, print) as system, observed(system) as servers:
         while not counters.get("retries"):
             contention.measure(system, servers, "increment", Timing(1.0, 0.0, attempts=1), print, [4])
     assert not counters.get("waits in queue")

@@ -85,9 +85,9 @@ class ServiceState:
         assert sequence == self.executed + 1, "batches are executed in order"
         self._unlogged.append((sequence, batch))
         self.executed = sequence
-        return [self._execute_bundle(sequence, entry.client, entry.bundle) for entry in entries]
+        return [self._execute_bundle(entry.client, entry.bundle) for entry in entries]
 
-    def _execute_bundle(self, sequence: int, client: int, bundle: bytes) -> tuple[int, list[Result]] | None:
+    def _execute_bundle(self, client: int, bundle: bytes) -> tuple[int, list[Result]] | None:
         try:
             number, packed = parse_bundle_untrusted(bundle)
             operations = [parse_operation_untrusted(operation) for operation in packed]
@@ -95,13 +95,13 @@ class ServiceState:
             return None
         results: list[Result] = []
         for operation in operations:
-            result = self._execute_once(sequence, client, operation)
+            result = self._execute_once(client, operation)
             if result is None:
                 return None
             results.append(result)
         return number, results
 
-    def _execute_once(self, sequence: int, client: int, operation: Operation) -> Result | None:
+    def _execute_once(self, client: int, operation: Operation) -> Result | None:
         """Execute an operation at most once, and return its result.
 
         For a duplicate, return the cached result.  Return None if the session has since executed a newer operation.
@@ -115,7 +115,7 @@ class ServiceState:
             if last[0] >= operation.sequence:
                 return last[1:] if last[0] == operation.sequence else None
             replies.move_to_end(session)
-        code, answer = result = self._run(sequence, client, operation)
+        code, answer = result = self._run(client, operation)
         reply = replies[session] = (operation.sequence, code, answer)
         self._changed[_SESSION.pack(b"c", client) + session] = reply
         if len(replies) > SESSIONS_MAX:
@@ -123,7 +123,7 @@ class ServiceState:
             self._changed[_SESSION.pack(b"c", client) + oldest] = None
         return result
 
-    def _run(self, sequence: int, client: int, operation: Operation) -> Result:
+    def _run(self, client: int, operation: Operation) -> Result:
         method = self._registry.find(operation.method, operation.version)
         if method is None:
             return _BAD
@@ -131,7 +131,7 @@ class ServiceState:
         if method.kind is MethodClass.QUERY:
             execution = run_query(method, operation, views)
         elif operation.home in views:
-            execution = run_update(method, operation, client, sequence, views, DEFAULT_LIMITS)
+            execution = run_update(method, operation, client, views, DEFAULT_LIMITS)
             if execution.effective:
                 for obj, view in views.items():
                     self._change(self._objects[obj], view)
