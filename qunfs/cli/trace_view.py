@@ -108,7 +108,7 @@ def _lines(events: Iterable[str], only_totals: bool, elapsed_ns: Callable[[], in
         yield _LINE.format("program", "kind", "method", "result", "ms", "", "name or object")
     for event in (json.loads(line) for line in events if line.endswith("\n")):
         if "totals" in event:
-            totals, times = Counter(event["totals"]), event.get("times")  # An older mount sends no times.
+            totals, times = Counter(event["totals"]), event["times"]
         elif event:
             sums[event["method"]].update(calls=1, local=int(event["local"]), seconds=event["seconds"])
             if not only_totals:

@@ -157,7 +157,7 @@ class Check:
             while isinstance(reply := await self.replicas.ask(server, StatusQuery(), PATIENCE_S), StatusReply):
                 status = ReplicaStatus(reply.values)
                 if not status.count("damaged_objects"):
-                    if status.count("repairs_since_empty") or status.count("damage_repairs"):  # Protocol 16 has this.
+                    if status.count("repairs_since_empty"):
                         report.notes.append(f"replica {server} has repaired damaged data: check its disk")
                     break
                 if trio.current_time() > until:

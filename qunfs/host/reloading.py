@@ -42,7 +42,7 @@ def write_reload_report(cluster: "Cluster", server: int, word: ReloadReport) -> 
 
 
 def read_reload_report(cluster: "Cluster", server: int, pid: int) -> ReloadReport | None:
-    """Return the latest report of the replica process ``pid``, or None if it wrote none, as in older releases."""
+    """Return the latest report of the replica process ``pid``, or None if it has written none."""
     try:
         word = ReloadReport(**json.loads(read_small(_report_file(cluster, server))))
     except (OSError, ValueError, TypeError, RecursionError):

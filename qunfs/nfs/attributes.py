@@ -43,7 +43,7 @@ class AttributeProcedures(Procedures):
         return SETATTR3res(reply.status, reply.wcc(object))
 
     async def make_volume(self, cred: Credentials, dir: nfs_fh3) -> SETATTR3res:
-        """Turn an empty directory into a volume.  The cluster must have finished its upgrade to protocol 14."""
+        """Turn an empty directory into a volume."""
         reply = await self._update(cred, MAKE, (dir,), None, home=dir)
         return SETATTR3res(reply.status, reply.wcc(dir))
 

@@ -9,7 +9,7 @@ is exact, label, held, wanted, queued, access).  Held, wanted and queued are lis
 owner, group, mode and extension, here as they were when the claim was made.  A claim's name begins with the number of
 its client.
 
-From protocol 15, a row may continue with (offered, missed).  *Offered* lists the wanted spans that are reserved for the
+A row may continue with (offered, missed).  *Offered* lists the wanted spans that are reserved for the
 claim until it publishes again or is recalled.  *Missed* is the time at which a recall withdrew its last offer, or 0.
 
 An answer is (status, the file's access, time of the last change if the file is unlinked, [(name, row)]).

@@ -28,7 +28,7 @@ DISK_FULL: Final = 4
 OUT_OF_ORDER: Final = 5
 """Status of a server that cannot access its register storage.  The reply has no information about the register."""
 CANNOT_MOVE: Final = 6
-"""Status for a write that is refused during a cluster resize, which does not copy registers (since protocol 13)."""
+"""Status for a write that is refused during a cluster resize, which does not copy registers."""
 
 REFUSALS: Final = {
     READ_ONLY: 'this client may only read: give it rights = "rw" in cluster.toml, and no volume',

@@ -65,7 +65,7 @@ def checked_run(directory: Path, *, stores_all: bool = False) -> Iterator[None]:
 
 
 def _connect(mountpoint: Path, stores_all: bool) -> socket.socket | None:
-    """Begin a run.  Return None if the mount is another user's, a snapshot's, or of an earlier release."""
+    """Begin a run.  Return None if the mount is another user's or a snapshot's."""
     for pid in mounts.daemons_of(mountpoint):
         with ThreadPoolExecutor(1) as thread:
             mount = thread.submit(_socket_beside, pid).result()

@@ -22,7 +22,7 @@ _ADOPT_AFTER_S: Final = 1.0
 def _last_empty(status: Mapping[str, object], confirmed: int) -> int | None:
     """Return the incarnation in which a server was last empty, given its status and its confirmed incarnation.
 
-    Return None while it is starting, perhaps on the wrong disk.  Before protocol 17, every incarnation passes for one.
+    Return None while it is starting, perhaps on the wrong disk.  Without a valid claim, the confirmed one counts.
     """
     if status.get("stage", "learning") != "learning":
         return None

@@ -203,9 +203,13 @@ def the_overtaken_go_to_the_back() -> None:
     queueing._SURE_SHARE = 0.0
 
 
-@mutant("operations try the queue after turns", QUEUE, f"{CROWD}::test_a_crowd_returns_to_the_queue_when_turns_end")
-def turns_renew_themselves() -> None:
-    """The operations that waited for a turn race when the turns end, and ask for new ones."""
+@mutant(
+    "operations try the queue again",
+    QUEUE,
+    f"{CROWD}::test_an_operation_that_got_no_place_tries_the_queue_again_after_two_races",
+)
+def operations_race_for_good() -> None:
+    """An operation that once got no place races for ever, and keeps asking for turns."""
 
     def for_good(real, self, objects):
         real(self, objects)

@@ -315,6 +315,16 @@ def test_races_before_a_repair_at_the_front_are_not_counted_twice():
     assert (context.losses.get(FOUGHT_FOR), site.turns()) == (5, 0)
 
 
+@pytest.mark.pure
+def test_an_operation_that_got_no_place_tries_the_queue_again_after_two_races():
+    site = Crowd().add(1)
+    site.run(0.1)
+    place = Place(site.workers[0].client._context, FOUGHT_FOR)
+    place._suspend((FOUGHT_FOR,))
+    lost_race = Mock(ticket=int, turn=float, contended=True)
+    assert [place.is_needed(lost_race) for _ in range(3)] == [False, False, True]
+
+
 @pytest.mark.parametrize(
     ("waits_s", "turns"),
     [([5, 5], 0), ([5, 5, 5], 1), ([5, 5, *[0] * 30, 5], 0), ([0.035] * 100, 1)],
