@@ -65,6 +65,9 @@ async def fill_copy(copy: NamespaceCopy, mirror: Mirror, keeps_nameless: bool) -
         copy.take_rows(int.from_bytes(prefix), ((key[ID_BYTES:], value) for key, value in rows))
         if count % 1024 == 0:
             await trio.lowlevel.checkpoint()
+    # These names are younger than the dump, so their absence is no fault.
+    for entry in mirror.unfollowed:
+        copy.rebind(entry.directory, entry.name, None)
     if not keeps_nameless:
         return 0
     copy.excuse()

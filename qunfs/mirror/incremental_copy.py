@@ -102,7 +102,11 @@ class Copier(ABC):
     async def one_pass(self, source: ReplicaSource, patience_s: float = 0.0, rests: float = 0.0) -> int:
         """Read the change feeds and copy the changed objects once.  Return the number of objects that had changed."""
         await self._listen(source, patience_s, rests)
-        candidates, pace, changed = array("Q", self._notes.pending(self._is_due)), Throttle(rests), 0
+        return await self._copy_all(source, array("Q", self._notes.pending(self._is_due)), rests)
+
+    async def _copy_all(self, source: ReplicaSource, candidates: Sequence[int], rests: float = 0.0) -> int:
+        """Copy the changed objects among ``candidates`` in batches, and return their number."""
+        pace, changed = Throttle(rests), 0
         for done in range(0, len(candidates), _BATCH):
             self._show(f"{done:,} of {len(candidates):,} objects copied")
             await pace.step()

@@ -2,8 +2,8 @@
 
 import math
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
-from typing import Final, Protocol
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final, NamedTuple, Protocol
 
 import msgpack
 import trio
@@ -45,6 +45,8 @@ _END: Final = b"\xff"
 _FEW: Final = 16
 """Number of changed objects at or below which another copy pass would not shorten the final pause of updates."""
 _PASSES_MAX: Final = 8
+_FOLLOW_ROUNDS_MAX: Final = 8
+"""Maximum number of times that missing objects are fetched.  Users could create more of them for ever."""
 _RETRY_S: Final = 1.0
 _UNCONFIRMED_MAX: Final = 2048
 """Maximum number of a server's uncopied change feed entries that are saved, so that a liar cannot fill the file.
@@ -58,6 +60,14 @@ class MirrorClient(ReplicaSource, Protocol):
 
     async def flush_lease(self, credentials: Credentials, lease: bytes) -> bool:
         """Wait until the updates queued under a write-back lease reach the replicas.  Return whether it has ended."""
+
+
+class DanglingEntry(NamedTuple):
+    """A directory entry whose object is not in the mirror."""
+
+    directory: int
+    name: bytes
+    obj: int
 
 
 def is_local(attributes: Attributes) -> bool:
@@ -99,6 +109,8 @@ class Mirror(Copier):
 
         ``links`` is a checksum: the sum of the object ids of all links that have no matching directory entry.
         """
+        self.unfollowed: list[DanglingEntry] = []
+        """The entries that the last update left dangling because they and their directories are too new."""
         self._leases: dict[int, bytes] = {}
         """Map from lease object to its latest write-back lease, for the leases that may still be active."""
         for (packed,) in self._db.execute("SELECT packed FROM state").fetchall():
@@ -143,9 +155,8 @@ class Mirror(Copier):
             if trio.current_time() + _RETRY_S > deadline:
                 break
             await trio.sleep(_RETRY_S)
-        if not self._db.execute(
-            "SELECT 1 FROM row WHERE key = ?", (ROOT.to_bytes(ID_BYTES) + ATTRIBUTES_ROW,)
-        ).fetchall():
+        self.unfollowed = [] if is_moment else await self._follow_names(client)
+        if not self._has(ROOT):
             raise LocalError("there is no root directory that can be read: see what qunfs fsck says")
         return is_moment
 
@@ -204,6 +215,45 @@ class Mirror(Copier):
             pass
         await self._ask_quorum(client, UpdatePauseRequest(False), HOLD_S)
         return not changed
+
+    async def _follow_names(self, client: MirrorClient) -> list[DanglingEntry]:
+        """Copy the objects that the copied directories name, but that the last pass was too early to list.
+
+        Otherwise a file that is replaced by a rename in each pass would be missing, although its name always exists.
+        Return the entries of the newest directories whose objects have not been asked for.
+        """
+        dangling = await self._dangling(self.rows())
+        for remaining in reversed(range(_FOLLOW_ROUNDS_MAX)):
+            await self._copy_all(client, sorted({entry.obj for entry in dangling}))
+            directories = {entry.obj for entry in dangling if is_directory(entry.obj)}
+            if remaining:
+                # An object that is gone again may have a successor under the same name.
+                outdated = {entry.directory for entry in dangling if not self._has(entry.obj)}
+                await self._copy_all(client, sorted(outdated))
+                directories |= outdated
+            dangling = await self._dangling(row for obj in sorted(directories) for row in self._rows_of(obj))
+        return dangling
+
+    async def _dangling(self, rows: Iterable[tuple[bytes, bytes]]) -> list[DanglingEntry]:
+        """Return the directory entries among ``rows`` that name a valid id without an object in the mirror."""
+        found = []
+        for count, (key, value) in enumerate(rows):
+            if count % 1024 == 0:
+                await trio.lowlevel.checkpoint()
+            directory = int.from_bytes(key[:ID_BYTES])
+            if is_directory(directory) and key.startswith(ENTRY_ROWS, ID_BYTES):
+                obj = unpack_entry(value).obj
+                if self._is_wanted(obj) and not self._has(obj):
+                    found.append(DanglingEntry(directory, key[ID_BYTES + len(ENTRY_ROWS) :], obj))
+        return found
+
+    def _has(self, obj: int) -> bool:
+        key = obj.to_bytes(ID_BYTES) + ATTRIBUTES_ROW
+        return bool(self._db.execute("SELECT 1 FROM row WHERE key = ?", (key,)).fetchall())
+
+    def _rows_of(self, obj: int) -> Iterator[tuple[bytes, bytes]]:
+        prefix = obj.to_bytes(ID_BYTES)
+        return self.rows(prefix, prefix + _END)
 
     async def _listen(self, source: ReplicaSource, patience_s: float, rests: float) -> None:
         """Read the change feeds, and empty the mirror unless enough replicas have run continuously since the last pass.

@@ -268,22 +268,22 @@ async def test_a_dump_from_the_mirror_equals_one_from_a_walk(scene: MirroredTree
 
 
 async def test_without_holds_a_restless_tree_is_stored_whole_and_marked(scene: MirroredTree, monkeypatch) -> None:
-    """A file moves on to a new directory after each listing, so the mirror never has its name."""
+    """A file moves on to a new directory before each reading, so the mirror never has its name."""
     async with scene.user() as user:
-        file, where, listen = (await user.attributes(b"0")).fileid, ROOT, Mirror._listen
+        file, where, copy = (await user.attributes(b"0")).fileid, ROOT, Mirror._copy
 
-        async def listen_and_move(*arguments: object) -> None:
+        async def move_and_copy(*arguments: object) -> int:
             nonlocal where
-            await listen(*arguments)
             new = (await user.service.mkdir(SUPERUSER, ROOT, b"after %x" % where, sattr3())).obj
             await user.service.rename(SUPERUSER, where, b"0", new, b"0")
             where = new
+            return await copy(*arguments)
 
         async def no_hold(*_: object) -> bool:
             return False
 
         with monkeypatch.context() as patch:
-            patch.setattr(Mirror, "_listen", listen_and_move)
+            patch.setattr(Mirror, "_copy", move_and_copy)
             patch.setattr(Mirror, "_finish_in_hold", no_hold)
             patch.setattr(taking, "_MOMENT_S", 0)
             taken, (data, moment) = await scene.snapshot(30), await dump(scene, 14)
