@@ -9,11 +9,10 @@ import typer
 from qunfs import cluster
 from qunfs.cli.load import load as load_command
 from qunfs.dump.loading import Load, verify
-from qunfs.dump.taking import Dump
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.quorum import threshold
+from tests.support import dumps
 from tests.support.damage import CheckedNamespace, N
 from tests.support.dumps import OK, new_core, quiet, tree_of
 from tests.support.local_qu import START_NS
@@ -27,9 +26,7 @@ STORED = Path(__file__).with_name("dump-8a0763b.jsonl")
 
 
 async def dump(bench: CheckedNamespace, key: bytes | None) -> bytes:
-    file = io.BytesIO()
-    await Dump(bench.checker(), bench.replicas, threshold(1), quiet, key_fingerprint=key).write(file)
-    return file.getvalue()
+    return (await dumps.dump(bench, key_fingerprint=key))[0]
 
 
 async def replicate(bench: CheckedNamespace) -> None:

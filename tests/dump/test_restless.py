@@ -1,4 +1,4 @@
-"""Others act at the worst moments of the walk, and never rest."""
+"""Others act at the worst moments of a mirror's passes, and never rest."""
 
 import io
 import random
@@ -8,24 +8,20 @@ from dataclasses import dataclass
 from itertools import count
 
 import pytest
-import trio
-from trio.abc import Clock
 
 from qunfs.blocks.encryption import ContentsCipher
 from qunfs.blocks.names import name_of
-from qunfs.dump import copy as copy_module
 from qunfs.dump import writing
-from qunfs.dump.consistent_read import ROUNDS_MAX, ConsistentReader
 from qunfs.dump.copy import ASIDE, NamespaceCopy
-from qunfs.dump.reading import MetadataWalk
-from qunfs.dump.taking import write_copy
+from qunfs.dump.taking import fill_copy, write_copy
 from qunfs.dump.writing import DumpStats, LineGenerator
+from qunfs.mirror.namespace import Mirror
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import sattr3
 from qunfs.objects import dump_loading
 from qunfs.objects.ids import ROOT, is_directory
+from qunfs.objects.resize_methods import PAGE_BYTES
 from qunfs.objects.state import ENTRY_ROWS, ROOT_ROW, XATTR_ROWS, unpack_attributes, unpack_entry
-from qunfs.protocol.model.operation import Answer, Call
 from qunfs.protocol.model.quorum import threshold
 from qunfs.snapshots.rows import RowSorter as TableRows
 from qunfs.snapshots.table import ID_BYTES, SnapshotReader, TableBuilder
@@ -33,15 +29,20 @@ from tests.support.damage import CheckedNamespace, N, bench_on
 from tests.support.dumps import OK, Rows, grow, load, new_core, quiet, tree_of
 from tests.support.local_qu import LocalQu
 from tests.support.metadata import ROOT_USER
+from tests.support.mirrored_state import FEED, Act, MirroredState
 from tests.support.tree_invariants import check_objects
 
 pytestmark = [pytest.mark.full, pytest.mark.usefixtures("autojump_clock")]
 
-CALLS_MAX = 20_000
-"""A walk of these small trees that makes more calls counts as endless."""
+READS_MAX = 20_000
+"""A mirror that reads these small trees more often counts as endless."""
 EXCHANGE = 2
 
-Act = Callable[[Call, NamespaceCopy], Awaitable[object]]
+
+@pytest.fixture(params=[True, False], ids=["paused", "never paused"])
+def pauses(request: pytest.FixtureRequest) -> bool:
+    """Whether the replicas pause updates when the mirror asks for it."""
+    return request.param
 
 
 @pytest.fixture(autouse=True)
@@ -50,36 +51,16 @@ def _updates_run_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LocalQu, "issue", lambda core, operation: core._issue_once(operation).answer)
 
 
-class Interrupted:
-    """This core lets others act before each single call, since the calls of a message are not of one moment."""
-
-    def __init__(self, bench: CheckedNamespace, copy: NamespaceCopy, act: Act | None) -> None:
-        self._core, self._copy, self._act = bench.checker(), copy, act
-        self._turn = trio.Lock()
-        self._calls = 0
-
-    async def query(self, *calls: Call) -> list[Answer]:
-        async with self._turn:
-            return [await self._one(call) for call in calls]
-
-    async def _one(self, call: Call) -> Answer:
-        self._calls += 1
-        assert self._calls < CALLS_MAX
-        if self._act is not None:
-            await self._act(call, self._copy)
-        return self._core._query(call)
-
-
 @dataclass
 class Result:
-    """One walk gives both the rows of a table and a dump."""
+    """One mirror gives both the rows of a table and a dump."""
 
     written: DumpStats
     table: list[tuple[bytes, bytes]]
     rows: Rows
     dump: bytes
     steps: int
-    """The database has run so many hundreds of instructions."""
+    """The databases have run so many hundreds of instructions."""
 
     async def require_sound(self) -> None:
         check_objects(self.rows)
@@ -91,15 +72,16 @@ class Result:
         return unpack_entry(self.rows[where][b"e" + name]).obj
 
 
-async def walk(bench: CheckedNamespace, act: Act | None = None, still_s: float | None = None) -> Result:
+async def copy_of(replicas: MirroredState, still_s: float = 0.0) -> Result:
+    """Copy the tree with a mirror, and keep the objects that have no name there."""
     steps, file = count(), io.BytesIO()
-    with NamespaceCopy(N) as copy, closing(TableRows()) as table:
-        copy._db.set_progress_handler(lambda: next(steps) < 0, 100)
-        core = Interrupted(bench, copy, act)
-        settling = ConsistentReader(core, bench.replicas, threshold(1), copy, MetadataWalk(core, copy, N, quiet), quiet)
-        moment = await settling.run(still_s)
+    with closing(Mirror(threshold(1), quiet)) as mirror, NamespaceCopy(N) as copy, closing(TableRows()) as table:
+        for database in mirror._db, copy._db:
+            database.set_progress_handler(lambda: next(steps) < 0, 100)
+        moment = await mirror.update(replicas, still_s)
+        set_aside = await fill_copy(copy, mirror, keeps_nameless=True)
         written = await LineGenerator(copy, table.put, quiet, moment).give()
-        written.set_aside = settling.set_aside
+        written.set_aside = set_aside
         result = Result(written, list(table.in_order()), {}, b"", next(steps))
         await write_copy(copy, file, quiet, moment, None)
     result.dump = file.getvalue()
@@ -108,8 +90,35 @@ async def walk(bench: CheckedNamespace, act: Act | None = None, still_s: float |
     return result
 
 
-def is_about(call: Call, method: str, obj: int) -> bool:
-    return (call.method, call.objects[0][0]) == (method, obj)
+async def copy_during(bench: CheckedNamespace, act: Act, pauses: bool, still_s: float = 0.0) -> Result:
+    """Copy the tree while ``act`` changes it, and check that it does.
+
+    The root also changes in each pass, so that only a pause gives a point-in-time copy.  That copy must be exact.
+    """
+    reads, updates = count(), 0
+
+    async def interrupt(obj: int) -> None:
+        nonlocal updates
+        assert next(reads) < READS_MAX
+        if obj == FEED:
+            assert (await bench.service.setattr(ROOT_USER, ROOT, sattr3(mtime=bench.state.now))).status is OK
+        before = bench.state.logical_time
+        await act(obj)
+        updates += bench.state.logical_time - before
+
+    replicas = MirroredState(bench.checker(), interrupt, pauses)
+    result = await copy_of(replicas, still_s)
+    assert updates, "the scenario has not changed the tree during the copy"
+    assert replicas.was_asked_to_pause
+    assert result.written.moment == pauses
+    if pauses:
+        assert result.rows == tree_of(bench.core)
+        assert (result.written.set_aside, result.written.mended, result.written.left_out) == (0, 0, 0)
+    return result
+
+
+async def link(bench: CheckedNamespace, file: int, where: int, name: bytes) -> None:
+    assert (await bench.service.link(ROOT_USER, file, where, name)).status is OK
 
 
 def root_for(size: int) -> bytes:
@@ -131,8 +140,8 @@ class Dodger:
     def __init__(self, bench: CheckedNamespace, name: bytes, here: int, there: int) -> None:
         self._bench, self._name, self.here, self.there = bench, name, here, there
 
-    async def act(self, call: Call, _copy: NamespaceCopy) -> None:
-        if is_about(call, "fsck.rows", self.here):
+    async def act(self, obj: int) -> None:
+        if obj == self.here:
             await self.move()
 
     async def move(self) -> None:
@@ -141,7 +150,7 @@ class Dodger:
 
 
 async def dodging(bench: CheckedNamespace) -> tuple[Dodger, int]:
-    """Return a dodger and its file.  It makes the walk use all its rounds."""
+    """Return a dodger and its file."""
     here, there = await bench.make_dir(ROOT, b"here"), await bench.make_dir(ROOT, b"there")
     return Dodger(bench, b"dodger", here, there), await bench.make(here, b"dodger")
 
@@ -184,50 +193,45 @@ class Crowd:
             await write(self._bench, await self._bench.make(where, name), 1 << 20)
 
 
-async def crowded(bench: CheckedNamespace, seed: int, share: float, still_s: float | None) -> tuple[Result, list[Rows]]:
-    """Return the result of a walk among a crowd, and all states that the tree has had meanwhile."""
+@pytest.mark.parametrize("seed", range(8))
+async def test_a_crowd_that_never_rests_loses_nothing(bench: CheckedNamespace, seed: int, pauses: bool) -> None:
     chance = random.Random(seed)
+    share, still_s = [0.05, 0.3, 0.5, 0.6][seed % 4], [0.0, 2.0, 0.0][seed % 3]
     crowd = Crowd(bench, chance)
     for _ in range(80):
         await crowd.act()
-    states = [tree_of(bench.core)]
+    before = tree_of(bench.core)
 
-    async def act(_call: Call, _copy: NamespaceCopy) -> None:
-        await trio.sleep(0.01)
+    async def act(obj: int) -> None:
+        if obj == ROOT:
+            await crowd.act()
         while chance.random() < share:
             await crowd.act()
-            states.append(tree_of(bench.core))
 
-    return await walk(bench, act, still_s), states
-
-
-@pytest.mark.parametrize("seed", range(8))
-async def test_a_crowd_that_never_rests_loses_nothing(
-    bench: CheckedNamespace, seed: int, autojump_clock: Clock
-) -> None:
-    result, states = await crowded(bench, seed, [0.05, 0.3, 0.5, 0.6][seed % 4], [None, 2.0, None][seed % 3])
+    result = await copy_during(bench, act, pauses, still_s)
     await result.require_sound()
-    assert set(states[0]) & set(states[-1]) <= set(result.rows)
+    assert set(before) & set(tree_of(bench.core)) <= set(result.rows)
     for obj, rows in result.rows.items():
         size = 0 if is_directory(obj) else unpack_attributes(rows[b"a"]).size
         assert rows.get(ROOT_ROW) == (root_for(size) if size else None)
-    assert not result.written.moment or result.rows in states
 
 
-async def test_a_directory_that_is_never_where_one_looks_is_set_aside_with_all_in_it(bench: CheckedNamespace) -> None:
+async def test_a_directory_that_is_never_where_one_looks_is_set_aside_with_all_in_it(
+    bench: CheckedNamespace, pauses: bool
+) -> None:
     here, there = await bench.make_dir(ROOT, b"here"), await bench.make_dir(ROOT, b"there")
     moved = await bench.make_dir(here, b"moved")
     file = await bench.make(await bench.make_dir(moved, b"below"), b"file")
-    result = await walk(bench, Dodger(bench, b"moved", here, there).act, 0.0)
+    result = await copy_during(bench, Dodger(bench, b"moved", here, there).act, pauses)
     await result.require_sound()
-    assert result.named(result.named(ROOT, ASIDE), b"%016x" % moved) == moved
     assert file in result.rows
-    assert (result.written.set_aside, result.written.mended, result.written.left_out) == (1, 0, 0)
-    assert not result.written.moment
+    if not pauses:
+        assert result.named(result.named(ROOT, ASIDE), b"%016x" % moved) == moved
+        assert (result.written.set_aside, result.written.mended, result.written.left_out) == (1, 0, 0)
 
 
 async def test_two_directories_that_are_each_seen_in_the_other_are_both_there(
-    bench: CheckedNamespace, autojump_clock: Clock
+    bench: CheckedNamespace, pauses: bool
 ) -> None:
     ids = {name: await bench.make_dir(ROOT, name) for name in (b"a", b"b")}
     files = {await bench.make(where, b"file") for where in ids.values()}
@@ -237,156 +241,217 @@ async def test_two_directories_that_are_each_seen_in_the_other_are_both_there(
         await move(bench, parents[name], name, where)
         parents[name] = where
 
-    async def act(call: Call, _copy: NamespaceCopy) -> None:
-        if call.method == "fsck.rows":
-            read = call.objects[0][0]
-            for name in ids:
-                await put(name, park if read == ROOT else ROOT)
-            for outer, inner in (b"a", b"b"), (b"b", b"a"):
-                if read == ids[outer]:
-                    await put(inner, read)
+    async def act(read: int) -> None:
+        for name in ids:
+            await put(name, park if read == ROOT else ROOT)
+        for outer, inner in (b"a", b"b"), (b"b", b"a"):
+            if read == ids[outer]:
+                await put(inner, read)
 
-    result = await walk(bench, act)
+    result = await copy_during(bench, act, pauses)
     await result.require_sound()
     assert files <= set(result.rows)
-    assert (result.written.set_aside, result.written.mended, result.written.left_out) == (1, 0, 0)
+    if not pauses:
+        assert (result.written.set_aside, result.written.mended, result.written.left_out) == (1, 0, 0)
 
 
-async def test_a_file_that_flees_into_ever_new_directories_is_there(
-    bench: CheckedNamespace, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(copy_module, "NEW_DIRECTORIES_MAX", 4)
+async def test_a_file_that_flees_into_ever_new_directories_is_there(bench: CheckedNamespace, pauses: bool) -> None:
     last = await bench.make_dir(ROOT, b"d")
     file = await bench.make(last, b"file")
 
-    async def act(call: Call, _copy: NamespaceCopy) -> None:
+    async def act(obj: int) -> None:
         nonlocal last
-        if is_about(call, "fsck.rows", last):
+        if obj == last:
             await move(bench, last, b"file", last := await bench.make_dir(last, b"d"))
 
-    result = await walk(bench, act, 0.0)
+    result = await copy_during(bench, act, pauses)
     await result.require_sound()
     assert file in result.rows
     assert (result.written.mended, result.written.left_out) == (0, 0)
 
 
+async def save(bench: CheckedNamespace) -> int:
+    """Replace /saved by a new file, as an editor does, and return its id."""
+    file = await bench.make(ROOT, b"new")
+    await move(bench, ROOT, b"new", ROOT, b"saved")
+    return file
+
+
 @pytest.mark.quick
-@pytest.mark.parametrize(("saves", "left_out"), [(5, 0), (CALLS_MAX, 1)])
+@pytest.mark.parametrize(("saves", "left_out"), [(5, 0), (READS_MAX, 1)])
 async def test_only_a_name_that_is_saved_before_each_reading_is_left_out(
-    bench: CheckedNamespace, saves: int, left_out: int
+    bench: CheckedNamespace, saves: int, left_out: int, pauses: bool
 ) -> None:
     file, done = await bench.make(ROOT, b"saved"), count()
 
-    async def act(call: Call, _copy: NamespaceCopy) -> None:
+    async def act(obj: int) -> None:
         nonlocal file
-        if is_about(call, "attr.listxattr", file) and next(done) < saves:
-            file = await bench.make(ROOT, b"new")
-            await move(bench, ROOT, b"new", ROOT, b"saved")
+        if obj in (file, FEED) and next(done) < saves:
+            file = await save(bench)
 
-    result = await walk(bench, act)
+    result = await copy_during(bench, act, pauses)
     await result.require_sound()
-    assert (result.written.left_out, result.written.mended) == (left_out, 0)
-    assert (b"esaved" in result.rows[ROOT]) is not bool(left_out)
+    if not pauses:
+        assert (result.written.left_out, result.written.mended) == (left_out, 0)
+        assert (b"esaved" in result.rows[ROOT]) is not bool(left_out)
 
 
 @pytest.mark.quick
-async def test_a_file_stays_although_its_extended_attribute_goes_while_it_is_read(bench: CheckedNamespace) -> None:
-    file = await bench.make(ROOT, b"file")
-    await bench.service.setxattr(ROOT_USER, file, b"user.x", b"x")
+@pytest.mark.parametrize("times", [1, 3])
+async def test_a_name_that_is_saved_in_each_pass_is_there(bench: CheckedNamespace, times: int, pauses: bool) -> None:
+    """The directory names a file that no feed has listed yet.  With several ``times``, that is replaced in turn."""
+    file, remaining = await bench.make(ROOT, b"saved"), 0
 
-    async def act(call: Call, _copy: NamespaceCopy) -> None:
-        if call.method == "attr.getxattr":
-            await bench.service.removexattr(ROOT_USER, file, b"user.x")
+    async def act(obj: int) -> None:
+        nonlocal file, remaining
+        if obj == FEED:
+            remaining = times
+        elif obj in (ROOT, file) and remaining:
+            remaining -= 1
+            file = await save(bench)
 
-    result = await walk(bench, act)
+    result = await copy_during(bench, act, pauses)
     await result.require_sound()
+    assert (result.written.left_out, result.written.mended) == (0, 0)
+    assert b"esaved" in result.rows[ROOT]
+
+
+LONG = bytes(PAGE_BYTES)
+"""A value after which the rows of an object continue on another page."""
+
+
+async def set_xattrs(bench: CheckedNamespace, file: int, *pairs: tuple[bytes, bytes]) -> None:
+    for name, value in pairs:
+        assert (await bench.service.setxattr(ROOT_USER, file, name, value)).status is OK
+
+
+def before_second_page(file: int, prepare: Callable[[], Awaitable[None]], change: Callable[[], Awaitable[None]]) -> Act:
+    """Return an act that calls ``prepare`` when a pass begins, and ``change`` between the two pages of ``file``."""
+    reads = 0
+
+    async def act(obj: int) -> None:
+        nonlocal reads
+        if obj == FEED:
+            reads = 0
+            await prepare()
+        elif obj == file:
+            reads += 1
+            if reads == 3:  # The first page is read twice.
+                await change()
+
+    return act
+
+
+@pytest.mark.quick
+async def test_a_file_stays_although_its_extended_attribute_goes_while_it_is_read(
+    bench: CheckedNamespace, pauses: bool
+) -> None:
+    file, removals = await bench.make(ROOT, b"file"), []
+
+    async def prepare() -> None:
+        await set_xattrs(bench, file, (b"user.a", LONG), (b"user.x", b"x"))
+
+    async def remove() -> None:
+        removals.append((await bench.service.removexattr(ROOT_USER, file, b"user.x")).status)
+
+    result = await copy_during(bench, before_second_page(file, prepare, remove), pauses)
+    await result.require_sound()
+    assert set(removals) == {OK}
     assert result.named(ROOT, b"file") == file
 
 
 @pytest.mark.quick
-async def test_extended_attributes_of_different_moments_still_load(bench: CheckedNamespace) -> None:
-    file, long = await bench.make(ROOT, b"file"), bytes(40_000)
+async def test_extended_attributes_of_different_moments_still_load(bench: CheckedNamespace, pauses: bool) -> None:
+    file = await bench.make(ROOT, b"file")
 
-    async def put(*pairs: tuple[bytes, bytes]) -> None:
-        for name, value in pairs:
-            assert (await bench.service.setxattr(ROOT_USER, file, name, value)).status is OK
+    async def prepare() -> None:
+        await set_xattrs(bench, file, (b"user.b", b""), (b"user.a", LONG))
 
-    async def act(call: Call, _copy: NamespaceCopy) -> None:
-        if call.method == "attr.getxattr" and b"user.b" in call.argument:
-            await put((b"user.a", b""), (b"user.b", long))
+    async def swap() -> None:
+        await set_xattrs(bench, file, (b"user.a", b""), (b"user.b", LONG))
 
-    await put((b"user.a", long), (b"user.b", b""))
-    await (await walk(bench, act)).require_sound()
+    result = await copy_during(bench, before_second_page(file, prepare, swap), pauses)
+    await result.require_sound()
+    assert result.written.left_out == (0 if pauses else 1)  # The two long values exceed the limit of one object.
 
 
-async def test_a_file_that_gets_a_name_in_the_last_reading_is_no_fault(bench: CheckedNamespace) -> None:
+async def test_a_file_that_gets_a_name_in_the_last_reading_is_no_fault(bench: CheckedNamespace, pauses: bool) -> None:
     here, there = await bench.make_dir(ROOT, b"here"), await bench.make_dir(ROOT, b"there")
     moved, file = await bench.make_dir(here, b"moved"), await bench.make(ROOT, b"file")
-    dodger = Dodger(bench, b"moved", here, there)
+    dodger, links = Dodger(bench, b"moved", here, there), count()
 
-    async def act(call: Call, copy: NamespaceCopy) -> None:
-        await dodger.act(call, copy)
-        if copy.reading > ROUNDS_MAX and is_about(call, "attr.getattr", moved):
-            await bench.service.link(ROOT_USER, file, moved, b"link")
+    async def act(obj: int) -> None:
+        await dodger.act(obj)
+        if obj in (moved, file):
+            await link(bench, file, moved, b"link %d" % next(links))
 
-    assert (await walk(bench, act)).written.mended == 0
+    assert (await copy_during(bench, act, pauses)).written.mended == 0
+    assert next(links)
 
 
-async def test_a_directory_that_is_moved_once_in_the_last_reading_is_no_fault(bench: CheckedNamespace) -> None:
+async def test_a_directory_that_is_moved_in_the_last_reading_is_no_fault(bench: CheckedNamespace, pauses: bool) -> None:
+    """Both of its parents are read while they have it."""
     here, there = await bench.make_dir(ROOT, b"here"), await bench.make_dir(ROOT, b"there")
     moved = await bench.make_dir(here, b"moved")
-    await bench.make_dir(ROOT, b"once")
-    dodger = Dodger(bench, b"moved", here, there)
+    await bench.make_dir(ROOT, b"twice")
+    dodger, follower = Dodger(bench, b"moved", here, there), Dodger(bench, b"twice", ROOT, moved)
 
-    async def act(call: Call, copy: NamespaceCopy) -> None:
-        await dodger.act(call, copy)
-        if copy.reading > ROUNDS_MAX and is_about(call, "attr.getattr", moved):
-            await bench.service.rename(ROOT_USER, ROOT, b"once", moved, b"once")
+    async def act(obj: int) -> None:
+        await dodger.act(obj)
+        if obj == follower.there:
+            await follower.move()
 
-    assert (await walk(bench, act)).written.left_out == 0
+    assert (await copy_during(bench, act, pauses)).written.left_out == 0
 
 
 @pytest.mark.quick
 async def test_a_file_with_a_name_in_a_new_directory_that_is_not_entered_is_no_fault(
-    bench: CheckedNamespace, monkeypatch: pytest.MonkeyPatch
+    bench: CheckedNamespace, pauses: bool
 ) -> None:
-    monkeypatch.setattr(copy_module, "NEW_DIRECTORIES_MAX", 2)
-    file, calls = await bench.make(ROOT, b"file"), count()
+    file, last = await bench.make(ROOT, b"file"), await bench.make_dir(ROOT, b"d")
 
-    async def act(_call: Call, _copy: NamespaceCopy) -> None:
-        for number in range(0 if next(calls) else 30):
-            await bench.service.link(ROOT_USER, file, await bench.make_dir(ROOT, b"d%d" % number), b"link")
+    async def act(obj: int) -> None:
+        nonlocal last
+        if obj in (last, file):
+            last = await bench.make_dir(last, b"d")
+            await link(bench, file, last, b"link")
 
-    assert (await walk(bench, act)).written.mended == 0
+    assert (await copy_during(bench, act, pauses)).written.mended == 0
 
 
 @pytest.mark.quick
 async def test_a_file_with_all_the_names_that_it_can_have_survives_a_move(
-    bench: CheckedNamespace, monkeypatch: pytest.MonkeyPatch
+    bench: CheckedNamespace, monkeypatch: pytest.MonkeyPatch, pauses: bool
 ) -> None:
     """The limit is 3 here.  One name is seen both where it was and where it goes."""
     for module in dump_loading, writing:
         monkeypatch.setattr(module, "LINK_MAX", 3)
     dodger, file = await dodging(bench)
     for name in b"second", b"third":
-        await bench.service.link(ROOT_USER, file, ROOT, name)
+        await link(bench, file, ROOT, name)
 
-    async def act(call: Call, _copy: NamespaceCopy) -> None:
-        if is_about(call, "fsck.rows", dodger.there) or call.method == "attr.getattr":
+    async def act(obj: int) -> None:
+        if obj == dodger.there:
             await dodger.move()
 
-    assert file in (await walk(bench, act)).rows
+    result = await copy_during(bench, act, pauses)
+    assert unpack_attributes(result.rows[file][b"a"]).nlink == 3
+    assert result.written.left_out == (0 if pauses else 1)
 
 
 @pytest.mark.quick
-async def test_directories_that_a_holder_had_queued_at_the_census_are_there_or_counted(
-    bench: CheckedNamespace, monkeypatch: pytest.MonkeyPatch
+async def test_directories_that_a_holder_had_queued_at_the_first_listing_are_there(
+    bench: CheckedNamespace, pauses: bool
 ) -> None:
-    """They were acknowledged before the scan began.  Replicas get them only when the first query asks for a flush."""
-    monkeypatch.setattr(copy_module, "NEW_DIRECTORIES_MAX", 4)
-    calls = count()
-    written = (await walk(bench, lambda *_: wide(bench, ROOT, 0 if next(calls) else 6))).written
-    assert written.names + written.left_out == 6
+    """They were acknowledged before the copy began.  Replicas get them only after their feeds have been read."""
+    reads = count()
+
+    async def act(obj: int) -> None:
+        if obj != FEED and not next(reads):
+            await wide(bench, ROOT, 6)
+
+    written = (await copy_during(bench, act, pauses)).written
+    assert (written.names, written.left_out) == (6, 0)
 
 
 async def deep(bench: CheckedNamespace, where: int, size: int) -> None:
@@ -418,26 +483,30 @@ async def deep_and_nameless(bench: CheckedNamespace, where: int, size: int) -> N
 
 async def deep_beside_new(bench: CheckedNamespace, where: int, size: int) -> Act:
     await deep(bench, where, size)
-    calls = count()
-    return lambda *_: wide(bench, where, 0 if next(calls) else size)
+    reads = count()
+
+    async def act(obj: int) -> None:
+        if obj != FEED and not next(reads):
+            await wide(bench, where, size)
+
+    return act
 
 
 @pytest.mark.parametrize(
-    "shape",
+    ("shape", "pauses"),
     [
-        deep,
-        wide,
-        nameless,
-        deep_and_nameless,
-        linked,
-        deep_beside_new,
+        *[(shape, True) for shape in (deep, wide, nameless, deep_and_nameless, linked, deep_beside_new)],
+        (deep_beside_new, False),
     ],
 )
-async def test_the_work_grows_no_faster_than_the_tree(shape: Callable[..., Awaitable[Act | None]]) -> None:
+async def test_the_work_grows_no_faster_than_the_tree(
+    shape: Callable[..., Awaitable[Act | None]], pauses: bool
+) -> None:
     steps = []
     for size in 100, 400:
         bench = bench_on(new_core())
-        result = await walk(bench, await shape(bench, await bench.make_dir(ROOT, b"top"), size))
+        act = await shape(bench, await bench.make_dir(ROOT, b"top"), size)
+        result = await (copy_during(bench, act, pauses) if act else copy_of(MirroredState(bench.checker())))
         check_objects(result.rows)
         steps.append(result.steps)
     assert steps[1] < 5 * steps[0]
@@ -460,7 +529,7 @@ class Shelf(dict[bytes, bytes]):
 async def test_a_quiet_tree_comes_out_of_the_table_as_it_went_in(bench: CheckedNamespace) -> None:
     ids = await grow(bench)
     await write(bench, await bench.make(ids["deep"], b"written"), 5 << 20)
-    result = await walk(bench, still_s=0.0)
+    result = await copy_of(MirroredState(bench.checker()))
     assert result.written.moment
     assert result.rows == tree_of(bench.core)
     builder = TableBuilder((shelf := Shelf()).store)

@@ -186,7 +186,7 @@ async def test_upkeep_ends_whatever_was_strewn(command: str, seed: int, autojump
         assert set(await yard.rebuild(others[0])) <= {GUEST}
     elif command == "dump":
         written = await yard.dump()
-        assert (written.files, written.left_out, written.mended, list(written.litter)) == (2, 0, 0, [GUEST])
+        assert (written.files, written.left_out, written.mended) == (2, 0, 0)
     elif command == "fsck":
         report = await yard.fsck(repair=True)
         assert (report.faults, report.files, list(report.litter)) == ([], 2, [GUEST])

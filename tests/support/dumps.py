@@ -13,10 +13,12 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY
 from qunfs.protocol.model.operation import QueryUpdate
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import threshold
 from tests.support.damage import CheckedNamespace, N, bench_on
 from tests.support.local_qu import START_NS, LocalQu
 from tests.support.metadata import ALICE, ROOT_USER
+from tests.support.mirrored_state import Act, MirroredState
 
 Rows = dict[int, dict[bytes, bytes]]
 OK = nfsstat3.NFS3_OK
@@ -83,10 +85,17 @@ async def grow(bench: CheckedNamespace, names: int = 300) -> dict[str, int]:
     return ids
 
 
-async def dump(bench: CheckedNamespace, still_s: float = 30.0) -> tuple[bytes, DumpStats]:
-    """Dump the namespace, and return the dump's bytes and its totals."""
+async def dump(
+    bench: CheckedNamespace,
+    still_s: float = 30.0,
+    act: Act | None = None,
+    pauses: bool = True,
+    key_fingerprint: bytes | None = None,
+) -> tuple[bytes, DumpStats]:
+    """Dump the namespace, and return the dump's bytes and its totals.  ``act`` and ``pauses`` are for the replicas."""
     file = io.BytesIO()
-    written = await Dump(bench.checker(), bench.replicas, threshold(1), quiet, still_s).write(file)
+    replicas = MirroredState(bench.checker(), act, pauses)
+    written = await Dump(replicas, replicas, threshold(1), quiet, still_s, key_fingerprint, PROTOCOL).write(file)
     return file.getvalue(), written
 
 

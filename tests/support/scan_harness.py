@@ -17,6 +17,7 @@ from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.model.classify import Request
@@ -25,6 +26,7 @@ from qunfs.protocol.model.history import Kind, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.messages import Reply, Status, StatusQuery
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call
 from qunfs.protocol.model.parsing import parse_reply_untrusted
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin, Replica
 from qunfs.scan.walk import SUPERUSER
@@ -101,6 +103,9 @@ class ScanHarness(Harness):
     async def update(self, call: Call) -> bytes:
         return await self._finish(self._client.submit_update, call)
 
+    async def recheck(self, kept: Sequence[CachedAnswer]) -> tuple[list[CachedAnswer], set[int]]:
+        return await self._finish(self._client.submit_recheck, kept)
+
     async def ask(self, server: int, question, timeout_s: float) -> Reply | None:
         reply = None
         if server not in self.down:
@@ -135,13 +140,7 @@ class ScanHarness(Harness):
         return roots, survey.litter
 
     async def dump(self) -> DumpStats:
-        """Of a namespace that does not stand still: only then are the lists needed."""
-
-        class Restless(Dump):
-            async def _stands_still(self, _reader) -> bool:
-                return False
-
-        return await Restless(self, self, self.quorums, _quiet).write(io.BytesIO())
+        return await Dump(self, self, self.quorums, _quiet, protocol=PROTOCOL).write(io.BytesIO())
 
     async def rebuild(self, server: int) -> dict[int, int]:
         """A server loses its disk and learns all anew; the litter."""

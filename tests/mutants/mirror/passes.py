@@ -187,3 +187,17 @@ def any_restart_empties_the_mirror() -> None:
 def logs_may_go_back() -> None:
     """A restore of machines with their memory goes unnoticed."""
     wrap(change_feed_pages.is_same_log, lambda real, one, other: real(one, other) or real(other, one))
+
+
+@mutant(
+    "without a moment, names are followed to their objects",
+    HOLDS,
+    "tests/dump/test_restless.py::test_a_name_that_is_saved_in_each_pass_is_there",
+)
+def names_are_not_followed() -> None:
+    """A file that is saved again and again is missing from a dump."""
+
+    async def follow_nothing(*_) -> list:
+        return []
+
+    replace(Mirror._follow_names, follow_nothing)

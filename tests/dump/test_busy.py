@@ -1,7 +1,6 @@
 """Others work in the tree while it is dumped."""
 
 import random
-from collections.abc import Awaitable, Callable
 
 import pytest
 
@@ -11,30 +10,13 @@ from qunfs.objects.ids import ROOT
 from tests.support.damage import CheckedNamespace
 from tests.support.dumps import dump, load, new_core, tree_of
 from tests.support.metadata import ROOT_USER, MetadataClient
+from tests.support.mirrored_state import FEED
 from tests.support.tree_invariants import check_tree
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-ACTS_MAX = 150
-"""They rest after that."""
-
-
-class Others(list):
-    """What is done before the queries of a dump."""
-
-    def __init__(self, act: Callable[[], Awaitable[object]], chance: random.Random, share: float) -> None:
-        super().__init__([None])
-        self._act, self._chance, self._share = act, chance, share
-        self.done = 0
-
-    def pop(self, _at: int = 0) -> Callable[[], Awaitable[object]]:
-        async def act() -> None:
-            while self.done < ACTS_MAX and self._chance.random() < self._share:
-                self.done += 1
-                await self._act()
-
-        return act
+PAUSES = pytest.mark.parametrize("pauses", [True, False], ids=["paused", "never paused"])
 
 
 class Busy:
@@ -64,7 +46,10 @@ class Busy:
 
 @pytest.mark.full
 @pytest.mark.parametrize("seed", range(8))
-async def test_a_tree_that_never_stands_still_is_whole_in_the_dump(bench: CheckedNamespace, seed: int) -> None:
+@PAUSES
+async def test_a_tree_that_never_stands_still_is_whole_in_the_dump(
+    bench: CheckedNamespace, seed: int, pauses: bool
+) -> None:
     chance = random.Random(seed)
     directories = [await bench.make_dir(ROOT, b"d%d" % number) for number in range(5)]
     directories.append(await bench.make_dir(directories[0], b"below"))
@@ -80,12 +65,22 @@ async def test_a_tree_that_never_stands_still_is_whole_in_the_dump(bench: Checke
         for where in (ROOT, *directories):
             name = b"moved%d" % moved.index(obj)
             if await other.find(where, name) == obj:
-                await other.service.rename(ROOT_USER, where, name, chance.choice(directories), name)
+                elsewhere = [one for one in directories if one != where]
+                await other.service.rename(ROOT_USER, where, name, chance.choice(elsewhere), name)
                 break
 
-    bench.meanwhile = Others(act, chance, 0.3)
-    data, written = await dump(bench, still_s=0.0)
-    assert bench.meanwhile.done
+    interrupted = set()
+
+    async def interrupt(obj: int) -> None:
+        if obj == FEED:
+            await act()
+        while chance.random() < 0.3:
+            interrupted.add(obj)
+            await act()
+
+    data, written = await dump(bench, 0.0, interrupt, pauses)
+    assert interrupted - {FEED}
+    assert written.moment == pauses
     assert (written.left_out, written.mended) == (0, 0)
     names = [line for line in map(parse_line, data.splitlines(keepends=True)) if isinstance(line, EntryLine)]
     assert {line.obj: line.where for line in names if line.name == b"stays"} == quiet
@@ -97,12 +92,21 @@ async def test_a_tree_that_never_stands_still_is_whole_in_the_dump(bench: Checke
     check_tree(loaded.state)
 
 
-async def test_what_is_done_while_it_is_read_is_in_the_dump_or_not_but_never_by_half(bench: CheckedNamespace) -> None:
+@PAUSES
+async def test_what_is_done_while_it_is_read_is_in_the_dump_or_not_but_never_by_half(
+    bench: CheckedNamespace, pauses: bool
+) -> None:
     directories = [await bench.make_dir(ROOT, b"d%d" % number) for number in range(3)]
     other, chance = bench.other(), random.Random(1)
     busy = Busy(other, directories, chance)
-    bench.meanwhile = [busy.act] * 30
-    data, written = await dump(bench)
+    before, remaining = tree_of(bench.core), [busy.act] * 30
+
+    async def interrupt(_obj: int) -> None:
+        if remaining:
+            await remaining.pop()()
+
+    data, written = await dump(bench, act=interrupt, pauses=pauses)
+    assert tree_of(bench.core) != before
     assert written.moment
     loaded = new_core()
     await load(loaded, data)
