@@ -65,7 +65,6 @@ def dump(
     1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.contents import snapshot_client
-    from qunfs.admin.scan_reports import litter_lines
     from qunfs.admin.session import run_as
     from qunfs.cli import snapshot_operations
     from qunfs.cluster import load
@@ -89,17 +88,12 @@ def dump(
 
                 if await may_have_own_objects(core, cluster.quorums):
                     say("warning: a dump leaves out the objects of your own types")
-                taking = Dump(
-                    core, core, cluster.quorums, on_progress, still, cluster.key_fingerprint, cluster.protocol
-                )
-                return await taking.write(out)
+                return await Dump(core, cluster.quorums, on_progress, still, cluster.key_fingerprint).write(out)
 
             if snapshot is None:
                 written = finished(run_as(cluster, name, wait, on_progress, work, View.START))
             else:
                 written = snapshot_operations.dump(cluster, name, wait, snapshot, out, on_progress)
-    for line in litter_lines(cluster, written.litter):
-        say(line)
     _print_summary(written, snapshot is not None)
     if written.left_out or written.mended or written.set_aside:
         raise typer.Exit(EXIT_UNSOUND)

@@ -17,7 +17,6 @@ from qunfs.protocol.model.errors import LocalError
 
 EXIT_INCOMPLETE: Final = 4
 KEEP_S: Final = 7 * 86400.0
-STILL_S: Final = 30.0
 
 T = TypeVar("T")
 
@@ -88,7 +87,7 @@ def take(
     _parsed(check_label, label, "--label")
     keep_s, cluster = _parsed(parse_period, keep, "--keep"), load(directory)
     name, keep_s = snapshot_client(cluster, client, changes=True), keep_s or min(KEEP_S, cluster.times.keep_max_s)
-    taken = work.take(cluster, name, wait, keep_s, label, STILL_S if still else None)
+    taken = work.take(cluster, name, wait, keep_s, label)
     reports.tell_taken(cluster, taken, as_json)
     if any(taken.snapshot.head.flaws()) or (still and not taken.snapshot.head.moment):
         raise typer.Exit(EXIT_INCOMPLETE)

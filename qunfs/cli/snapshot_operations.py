@@ -57,15 +57,13 @@ class RestoreOptions(NamedTuple):
     may_ask: bool
 
 
-def take(
-    cluster: Cluster, client: str, wait: float, keep_s: float, label: str, still_s: float | None
-) -> SnapshotResult:
+def take(cluster: Cluster, client: str, wait: float, keep_s: float, label: str) -> SnapshotResult:
     """Take a snapshot.  On failure, print the reason and exit."""
     with working(1) as show:
 
         async def work(core: QuClient, _: MetadataService) -> SnapshotResult:
             async with surveying(core, client, show) as survey, as_job(survey, client, schedule.JOB) as registers:
-                return await SnapshotCreator(survey, registers).take(keep_s, label, still_s)
+                return await SnapshotCreator(survey, registers).take(keep_s, label)
 
         return finished(run_as(cluster, client, wait, show, work, View.START))
 

@@ -17,7 +17,7 @@ from qunfs.cluster import Cluster
 from qunfs.cluster.times import time_text
 from qunfs.snapshots.catalog import Snapshot
 from qunfs.snapshots.restoring import DIFFERS, Plan, RestoreResult
-from qunfs.snapshots.taking import SnapshotResult, why_inconsistent
+from qunfs.snapshots.taking import WHY_INCONSISTENT, SnapshotResult
 from qunfs.snapshots.tree_diff import Change
 from qunfs.upkeep.server_group import left_out_lines
 
@@ -52,7 +52,7 @@ def tell_taken(cluster: Cluster, taken: SnapshotResult, as_json: bool) -> None:
     for path in taken.unprotected:
         say_verbatim(f"  {path}")
     if not head.moment:
-        say(f"warning: {why_inconsistent(cluster)}")
+        say(f"warning: {WHY_INCONSISTENT}")
     if as_json:
         more = {"new_bytes": taken.new_bytes, "unprotected": taken.unprotected}
         print(json.dumps(as_object(cluster, snapshot) | more, indent=2))

@@ -48,7 +48,7 @@ from qunfs.snapshots.catalog import SKEW_NS, Catalog, Snapshot
 from qunfs.snapshots.pinning import SnapshotPinner
 from qunfs.snapshots.schedule import period_of
 from qunfs.snapshots.scrubbing import scrub_all
-from qunfs.snapshots.taking import SnapshotCreator, SnapshotResult, why_inconsistent
+from qunfs.snapshots.taking import WHY_INCONSISTENT, SnapshotCreator, SnapshotResult
 from qunfs.upkeep import job_records
 from qunfs.upkeep.garbage_collection import collect
 from qunfs.upkeep.reference_scan import ReferenceScan
@@ -182,7 +182,7 @@ def _snapshot_if_due(cluster: Cluster, client: str, every_s: float) -> JobRecord
     for line in (*left_out_lines(done.left_out), *done.snapshot.head.flaws()):
         log.warning("snapshot %s: %s", done.snapshot.id, line)
     if not done.snapshot.head.moment:
-        log.warning("snapshot %s: %s", done.snapshot.id, why_inconsistent(cluster))
+        log.warning("snapshot %s: %s", done.snapshot.id, WHY_INCONSISTENT)
     record = record.after(began, time.time(), "")
     return record._replace(since=int(done.snapshot.claimed_ns / 1e9 // every_s * every_s))
 

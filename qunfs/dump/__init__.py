@@ -2,10 +2,9 @@
 
 A dump holds metadata and the root hashes of files, but no file data. docs/reference/formats.md describes the format.
 
-* :mod:`qunfs.dump.taking` has ``Dump``, which reads the namespace and writes the file.  Read it first.
+* :mod:`qunfs.dump.taking` has ``Dump``, which reads the namespace through a mirror.  Read it first.
 * :mod:`qunfs.dump.copy` holds the objects in a temporary database in between.
-* :mod:`qunfs.dump.reading` and :mod:`qunfs.dump.consistent_read` fill that database by walking the tree, on clusters
-  that are too old for :mod:`qunfs.mirror`.
+* :mod:`qunfs.dump.reading` fills such a database by walking a subtree, for comparing and restoring snapshots.
 * :mod:`qunfs.dump.salvage` fills it from stopped replicas' stores, as :mod:`qunfs.dump.version_choice` decides.
 * :mod:`qunfs.dump.writing` turns the database into lines, which :mod:`qunfs.dump.lines` encodes and parses.
 * :mod:`qunfs.dump.loading` has ``Load``, which recreates the objects.

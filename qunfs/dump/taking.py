@@ -5,22 +5,18 @@ from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import groupby
-from typing import BinaryIO, Final, cast
+from typing import BinaryIO, Final
 from uuid import uuid4
 
 import trio
 
-from qunfs.dump.consistent_read import ConsistentReader
 from qunfs.dump.copy import NamespaceCopy
 from qunfs.dump.lines import Header
-from qunfs.dump.reading import MetadataWalk
 from qunfs.dump.writing import DumpStats, Writer
 from qunfs.mirror.namespace import Mirror, MirrorClient
 from qunfs.protocol.model.change_feed_pages import ID_BYTES
-from qunfs.protocol.model.operation import QueryUpdate
-from qunfs.protocol.model.protocol_numbers import FIRST, MIRRORS, SHARING
+from qunfs.protocol.model.protocol_numbers import SHARING
 from qunfs.protocol.model.quorum import QuorumSystem
-from qunfs.scan.object_lists import Replicas
 
 STILL_S: Final = 30.0
 
@@ -29,30 +25,21 @@ STILL_S: Final = 30.0
 class Dump:
     """A job that dumps one namespace.  ``still_s`` is the timeout for getting a point-in-time view."""
 
-    core: QueryUpdate
-    replicas: Replicas
+    core: MirrorClient
     quorums: QuorumSystem
     on_progress: Callable[[str], None]
     still_s: float = STILL_S
     key_fingerprint: bytes | None = None
     """Fingerprint of the cluster's contents key."""
-    protocol: int = FIRST
-    """The cluster's protocol.  From 14 on, ``core`` must be a QuClient."""
 
     async def write(self, file: BinaryIO) -> DumpStats:
         """Read the namespace and write the dump.  Raises OSError, and LocalError if the tree cannot be read."""
         with NamespaceCopy(self.quorums.n) as copy:
-            if self.protocol >= MIRRORS:
-                with closing(Mirror(self.quorums, self.on_progress)) as mirror:
-                    moment = await mirror.update(cast(MirrorClient, self.core), self.still_s)
-                    litter, set_aside = dict[int, int](), await fill_copy(copy, mirror, keeps_nameless=not moment)
-            else:
-                reader = MetadataWalk(self.core, copy, self.quorums.n, self.on_progress)
-                settling = ConsistentReader(self.core, self.replicas, self.quorums, copy, reader, self.on_progress)
-                moment = await settling.run(self.still_s)
-                litter, set_aside = settling.litter, settling.set_aside
+            with closing(Mirror(self.quorums, self.on_progress)) as mirror:
+                moment = await mirror.update(self.core, self.still_s)
+                set_aside = await fill_copy(copy, mirror, keeps_nameless=not moment)
             written = await write_copy(copy, file, self.on_progress, moment, self.key_fingerprint)
-            written.litter, written.set_aside = litter, set_aside
+            written.set_aside = set_aside
             return written
 
 

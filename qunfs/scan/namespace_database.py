@@ -44,7 +44,6 @@ class ReadState(IntEnum):
     PRESENT = 1
     ABSENT = 2
     UNREADABLE = 3
-    PUT_OFF = 4
 
 
 def signed(word: int) -> int:

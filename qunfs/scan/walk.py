@@ -32,7 +32,6 @@ from qunfs.protocol.model.errors import OperationRefused, WrongType
 from qunfs.protocol.model.operation import Answer, Call, Credentials, QueryUpdate
 from qunfs.scan.abandoned_records import SAMPLE
 from qunfs.scan.namespace_database import ReadState, ScanDatabase
-from qunfs.scan.throttle import Throttle
 
 SUPERUSER: Final = Credentials(0, 0)
 
@@ -55,7 +54,6 @@ class Walk:
     def __init__(self, core: QueryUpdate, book: ScanDatabase, n: int, on_progress: Callable[[str], None]) -> None:
         self._core, self._database, self._n, self._on_progress = core, book, n, on_progress
         self._seen = self._files = 0
-        self.pace = Throttle()
         self.mistyped: list[int] = []
         """A sample of the unreachable objects whose type does not match their id."""
 
@@ -101,7 +99,6 @@ class Walk:
                 alike = list(group)
                 for start in range(0, len(alike), together):
                     nursery.start_soon(work, alike[start : start + together])
-        await self.pace.step()
 
     async def _unreadable(self, obj: int, via: int) -> None:
         """Record an object that cannot be read.

@@ -19,20 +19,15 @@ import msgpack
 from qunfs.blocks import placing
 from qunfs.blocks.messages import NAMES_MAX, Usage
 from qunfs.blocks.names import name_of
-from qunfs.cluster import Cluster
 from qunfs.driver.registers import Registers
 from qunfs.driver.timeouts import move_on_if_stalled
-from qunfs.dump.consistent_read import ConsistentReader
 from qunfs.dump.copy import NamespaceCopy
-from qunfs.dump.reading import MetadataWalk
 from qunfs.dump.taking import fill_copy
 from qunfs.dump.writing import DumpStats, LineGenerator
 from qunfs.mirror.cache import cached_mirror
 from qunfs.mirror.namespace import Mirror
 from qunfs.objects.state import ROOT_ROW
 from qunfs.protocol.model.errors import LocalError, QunfsError
-from qunfs.protocol.model.protocol_numbers import MIRRORS
-from qunfs.scan.throttle import Throttle
 from qunfs.snapshots.catalog import FORMAT, Catalog, Snapshot, SnapshotHeader
 from qunfs.snapshots.pinning import SnapshotPinner, pin_margin_s
 from qunfs.snapshots.rows import RowSorter
@@ -47,12 +42,15 @@ HOW_TO_FREE: Final = (
     "add space, or remove files and run gc; blocks of snapshots stay until those expire, "
     "unless the servers' operators run: qunfs snapshot drop DIR --before TIME, or --since TIME"
 )
+WHY_INCONSISTENT: Final = (
+    "it is not crash-consistent, so databases and repositories in it may be broken: "
+    "the replicas did not pause updates for long enough; try again, and run upkeep near the servers"
+)
+"""The warning for a new snapshot that is not crash-consistent."""
 _UNSTORED_BYTES_MAX: Final = 4 << 20
 _SIZE_MAX: Final = (1 << 63) - 1
 _SHOWN_MAX: Final = 20
 _REGISTERS_S: Final = 15.0
-_PAUSE_RATIO: Final = 1.0
-"""Ratio of pause time to working time while walking the tree."""
 _MOMENT_S: Final = 60.0
 """Timeout for getting a point-in-time view.  The replicas' budget for delaying updates recovers within this time."""
 
@@ -86,15 +84,6 @@ class SnapshotResult:
     left_out: dict[int, str]
 
 
-def why_inconsistent(cluster: Cluster) -> str:
-    """Return the warning for a new snapshot that is not crash-consistent."""
-    if cluster.protocol < MIRRORS:
-        remedy = "finish the upgrade (qunfs upgrade DIR --finish), or stop all writers and use --still"
-    else:
-        remedy = "the replicas did not pause updates for long enough; try again, and run upkeep near the servers"
-    return f"it is not crash-consistent, so databases and repositories in it may be broken: {remedy}"
-
-
 class SnapshotCreator:
     """A single-use object that takes one snapshot.  From ``registers`` it learns of the losses that scrubs found."""
 
@@ -106,17 +95,12 @@ class SnapshotCreator:
         self._keep_s, self._label, self._began_ns = 0.0, "", 0
         self._taken: SnapshotResult | None = None
 
-    async def take(self, keep_s: float, label: str = "", still_s: float | None = None) -> SnapshotResult:
-        """Take the snapshot, to be kept for ``keep_s`` seconds.  Raises LocalError.
-
-        Before protocol 14, it is crash-consistent only if the tree stops changing within ``still_s`` seconds.
-        """
+    async def take(self, keep_s: float, label: str = "") -> SnapshotResult:
+        """Take the snapshot, to be kept for ``keep_s`` seconds.  Raises LocalError."""
         self._keep_s, self._label, self._began_ns = keep_s, label, time.time_ns()
         await self._begin(keep_s)
         cluster = self._holders.blocks.cluster
         self._margin_ns = int(min(pin_margin_s(cluster, keep_s), cluster.times.keep_max_s - keep_s) * 1e9)
-        if cluster.protocol < MIRRORS:
-            return await self._from_walk(still_s)
         try:
             with cached_mirror(cluster, self._show_progress) as mirror:
                 return await self._from_mirror(mirror)
@@ -149,15 +133,6 @@ class SnapshotCreator:
             return await self._store_mirror(mirror)
         with NamespaceCopy(self._holders.quorums.n) as copy:
             return await self._store_copy(copy, moment, await fill_copy(copy, mirror, keeps_nameless=True))
-
-    async def _from_walk(self, still_s: float | None) -> SnapshotResult:
-        core, quorums = self._survey.core, self._holders.quorums
-        with NamespaceCopy(quorums.n) as copy:
-            reader = MetadataWalk(core, copy, quorums.n, self._show_progress)
-            # A throttled walk would rarely find the tree unchanged.
-            reader.pace = Throttle(_PAUSE_RATIO if still_s is None else 0.0)
-            settling = ConsistentReader(core, core, quorums, copy, reader, self._show_progress)
-            return await self._store_copy(copy, await settling.run(still_s), settling.set_aside)
 
     async def _store_mirror(self, mirror: Mirror) -> SnapshotResult:
         """Store a point-in-time copy of the metadata as it is, and record its leaf blocks for the next snapshot."""

@@ -14,8 +14,9 @@ import pytest
 from qunfs.cluster import Cluster
 from qunfs.driver.client import open_client
 from qunfs.driver.registers import open_registers
-from qunfs.dump.copy import ASIDE
-from qunfs.dump.taking import Dump
+from qunfs.dump.copy import ASIDE, NamespaceCopy
+from qunfs.dump.reading import MetadataWalk
+from qunfs.dump.taking import Dump, write_copy
 from qunfs.mirror.cache import cached_mirror, mirror_path
 from qunfs.mirror.incremental_copy import Copier
 from qunfs.mirror.namespace import Mirror
@@ -253,9 +254,9 @@ async def test_a_file_that_no_replica_can_list_is_reported(
     assert (head.left_out, head.files) == (1, FILES - 1)
 
 
-async def dump(scene: MirroredTree, protocol: int) -> tuple[bytes, bool]:
+async def dump(scene: MirroredTree) -> tuple[bytes, bool]:
     file = io.BytesIO()
-    dumping = Dump(scene.core, scene.core, scene.cluster.quorums, quiet, 0, scene.cluster.key_fingerprint, protocol)
+    dumping = Dump(scene.core, scene.cluster.quorums, quiet, 0, scene.cluster.key_fingerprint)
     moment = (await dumping.write(file)).moment
     return file.getvalue(), moment
 
@@ -263,7 +264,12 @@ async def dump(scene: MirroredTree, protocol: int) -> tuple[bytes, bool]:
 async def test_a_dump_from_the_mirror_equals_one_from_a_walk(scene: MirroredTree) -> None:
     async with scene.user() as user:
         await plant(user)
-    (walked, _), (mirrored, moment) = await dump(scene, 13), await dump(scene, 14)
+    file = io.BytesIO()
+    with NamespaceCopy(scene.cluster.n) as copy:
+        await MetadataWalk(scene.core, copy, scene.cluster.n, quiet).from_root()
+        await write_copy(copy, file, quiet, True, scene.cluster.key_fingerprint)
+    walked = file.getvalue()
+    mirrored, moment = await dump(scene)
     assert (mirrored.splitlines()[1:-1], moment) == (walked.splitlines()[1:-1], True)
 
 
@@ -286,7 +292,7 @@ async def test_without_holds_a_restless_tree_is_stored_whole_and_marked(scene: M
             patch.setattr(Mirror, "_copy", move_and_copy)
             patch.setattr(Mirror, "_finish_in_hold", no_hold)
             patch.setattr(taking, "_MOMENT_S", 0)
-            taken, (data, moment) = await scene.snapshot(30), await dump(scene, 14)
+            taken, (data, moment) = await scene.snapshot(30), await dump(scene)
     assert (taken.head.moment, moment, taken.head.files, taken.head.set_aside) == (False, False, FILES, 1)
     assert (await follow(scene.catalog().open(taken), [ASIDE, b"%016x" % file]))[-1] == file
     assert data.count(b"moved-during-snapshot") == 1

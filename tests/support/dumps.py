@@ -13,7 +13,6 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY
 from qunfs.protocol.model.operation import QueryUpdate
-from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import threshold
 from tests.support.damage import CheckedNamespace, N, bench_on
 from tests.support.local_qu import START_NS, LocalQu
@@ -95,7 +94,7 @@ async def dump(
     """Dump the namespace, and return the dump's bytes and its totals.  ``act`` and ``pauses`` are for the replicas."""
     file = io.BytesIO()
     replicas = MirroredState(bench.checker(), act, pauses)
-    written = await Dump(replicas, replicas, threshold(1), quiet, still_s, key_fingerprint, PROTOCOL).write(file)
+    written = await Dump(replicas, threshold(1), quiet, still_s, key_fingerprint).write(file)
     return file.getvalue(), written
 
 

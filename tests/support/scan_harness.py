@@ -26,7 +26,6 @@ from qunfs.protocol.model.history import Kind, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.messages import Reply, Status, StatusQuery
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call
 from qunfs.protocol.model.parsing import parse_reply_untrusted
-from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin, Replica
 from qunfs.scan.walk import SUPERUSER
@@ -140,7 +139,7 @@ class ScanHarness(Harness):
         return roots, survey.litter
 
     async def dump(self) -> DumpStats:
-        return await Dump(self, self, self.quorums, _quiet, protocol=PROTOCOL).write(io.BytesIO())
+        return await Dump(self, self.quorums, _quiet).write(io.BytesIO())
 
     async def rebuild(self, server: int) -> dict[int, int]:
         """A server loses its disk and learns all anew; the litter."""
