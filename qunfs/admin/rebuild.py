@@ -126,7 +126,7 @@ async def await_ready(
             # A fetch that fails starts again from nothing, which is no advance.
             if position != (counts := list(map(status.count, _ADVANCING))) or status.count("fetching_bytes") > fetched:
                 position, fetched, changed = counts, status.count("fetching_bytes"), heard
-            if not status.repairs_itself or heard - changed > SILENT_S_MAX:
+            if heard - changed > SILENT_S_MAX:
                 lacking = await _lacking(core, others, status.unsettled)
                 view = await trio.to_thread.run_sync(collect_servers, core.cluster, core.principal.name)
                 remedy = _after_failed_repair(view, server, lacking)

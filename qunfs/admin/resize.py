@@ -189,7 +189,7 @@ class ResizeRun:
         """Copy all data to the new servers, unless an earlier run has done so, and then open them to clients."""
         with closing(CopyProgress(str(self._old.resize_directory / "notes.db"))) as notes:
             async with _connected(self._new, "copy") as new:
-                objects = ObjectMover(self._old.quorums, new.core, notes, self._show, self._old.protocol)
+                objects = ObjectMover(self._old.quorums, new.core, notes, self._show)
                 if not await objects.has_all_arrived():
                     if self._has_reached(_DECIDED):
                         (self._old.resize_directory / _OPENED).unlink(missing_ok=True)

@@ -2,7 +2,6 @@
 
 import os
 import secrets
-import shlex
 from collections.abc import Callable
 from typing import Final
 
@@ -20,7 +19,6 @@ from qunfs.objects.codes import NAME_MAX
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.operation import Credentials
-from qunfs.protocol.model.protocol_numbers import SHARING
 from qunfs.scan.walk import SUPERUSER
 from qunfs.upkeep.schedule import keeper_here
 
@@ -45,9 +43,6 @@ def make_volume(cluster: Cluster, path: str, client: Client, say: Callable[[str]
         raise LocalError("--volume: the root cannot be a volume; give a directory below it, or omit --volume")
     if any(len(os.fsencode(name)) > NAME_MAX for name in names):
         raise LocalError(f"--volume: a name has {NAME_MAX} bytes at most; choose a shorter one")
-    if cluster.protocol < SHARING:
-        where = shlex.quote(str(cluster.directory))
-        raise LocalError(f"volumes need protocol {SHARING}; first finish the upgrade: qunfs upgrade {where} --finish")
     if (admin := keeper_here(cluster)) is None:
         raise LocalError(
             "--volume needs the keys of an unconfined client that may write as root; run it where they are"

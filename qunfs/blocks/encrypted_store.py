@@ -13,7 +13,6 @@ from qunfs.blocks.cache import BlockCache
 from qunfs.blocks.encryption import ContentsCipher
 from qunfs.blocks.names import HOLE, name_of
 from qunfs.protocol.model.errors import QunfsError
-from qunfs.protocol.model.protocol_numbers import FIRST
 
 _SHARED_FETCH_WAIT_S: Final = 1.0
 """How long a task waits for another task's fetch.  It then asks for the block itself, so that it can be aborted.
@@ -60,7 +59,6 @@ class EncryptedStore:
         cache: BlockCache | None = None,
         for_shortening: BlockStorage | None = None,
         unstored: Callable[[bytes], bytes | None] | None = None,
-        protocol: Callable[[], int] = lambda: FIRST,
     ) -> None:
         """Wrap ``servers``.  ``for_shortening`` stores the blocks of truncations, which may use more reserved space."""
         self.servers: Final = servers
@@ -69,8 +67,6 @@ class EncryptedStore:
         self.cache: Final = BlockCache() if cache is None else cache
         self.unstored = unstored or (lambda _: None)
         """Function that returns an encrypted block which has not yet reached the servers, or None."""
-        self.protocol: Final = protocol
-        """Function that returns the cluster's current protocol."""
         self._fetching: dict[bytes, tuple[trio.Event, float]] = {}
         """Map from each block being fetched to its batch's completion event and how long other tasks wait for it."""
         self._stacks: OrderedDict[bytes, deltas.DeltaStack] = OrderedDict()

@@ -91,11 +91,11 @@ class Verb(IntEnum):
     CARRY_ROW = 15
     """Import a row of the snapshot catalog, which is packed into two name-sized fields."""
     RETAIN = 16
-    """Like PIN, but also keep the pins when the oldest snapshots are next dropped.  Needs protocol 14."""
+    """Like PIN, but also keep the pins when the oldest snapshots are next dropped."""
     CHARGE = 17
-    """Correct blocks' quota owners.  Each name is followed by the id of a volume that uses it.  Needs protocol 15."""
+    """Correct blocks' quota owners.  Each name is followed by the id of a volume that uses it."""
     CHARGED = 18
-    """Ask whether each block counts against a quota.  Needs protocol 15."""
+    """Ask whether each block counts against a quota."""
 
 
 STATUS_VERBS: Final = (Verb.USAGE, Verb.CONDITION, Verb.CATALOG)

@@ -55,7 +55,7 @@ def load(
                 source.seek(start)
 
             async def work(core: "QuClient", _: "MetadataService") -> Load:
-                loading = Load(core, cluster.n, on_progress, of, cluster.key_fingerprint, cluster.protocol)
+                loading = Load(core, cluster.n, on_progress, of, cluster.key_fingerprint)
                 await loading.run(source, lambda: _post_missing(cluster, name))
                 return loading
 

@@ -93,8 +93,6 @@ def _specific_steps(view: ClusterView, one: Problem) -> Steps:
         case Code.DATA_DELETED:
             dump = Step(Do.DUMP, f"to save the names and rebuild it, {run}")
             return note("restart no server yet"), dump, Step(Do.FROM_NOTHING, joint=" && ")
-        case Code.DATA_DAMAGED if Do.FROM_NOTHING in actions:
-            return (Step(Do.FROM_NOTHING, f"check its disk, and {run}"),)
         case Code.SERVER_LIES:
             intruder = Step(Do.READ_HELP, "after a break-in, see", argument="server replace")
             return intruder, Step(Do.FROM_NOTHING, f"otherwise check its disk, and {run}")

@@ -26,7 +26,6 @@ from qunfs.cluster.model import (
 from qunfs.cluster.replication_setup import with_block_ports
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.protocol_numbers import RESIZING
 from qunfs.protocol.model.quorum import QuorumSystem
 
 Address = tuple[str, int]
@@ -34,8 +33,6 @@ Address = tuple[str, int]
 
 def addresses_for(cluster: Cluster, quorums: QuorumSystem, given: Sequence[Address] | None) -> Sequence[Address]:
     """Validate or choose the new servers' addresses.  Raises LocalError if the requested resize is not possible."""
-    if cluster.protocol < RESIZING:
-        raise LocalError(f"a resize needs protocol {RESIZING}; first finish the upgrade: qunfs upgrade DIR --finish")
     if given is None and not all(is_loopback(server.host) for server in cluster.servers):
         raise LocalError(f"this cluster is on several machines: give {quorums.n} addresses with --servers")
     check_servers(quorums, given or ())

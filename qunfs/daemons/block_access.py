@@ -46,16 +46,11 @@ async def block_access(
     def grace_s() -> float:
         return blocks.cluster.times.full_grace_s
 
-    def protocol() -> int:
-        return blocks.cluster.protocol
-
     servers, for_shortening = (
         _OverQuotaBlockClient(blocks, Overdraft.ACCEPTED),
         _OverQuotaBlockClient(blocks, Overdraft.SHORTENING),
     )
     for_queue = _OverQuotaBlockClient(blocks, Overdraft.ACCEPTED, priority=True)
-    access = BlockAccess(
-        servers, seal, blocks.room, cache_bytes, may_write, grace_s, blocks, for_shortening, for_queue, protocol
-    )
+    access = BlockAccess(servers, seal, blocks.room, cache_bytes, may_write, grace_s, blocks, for_shortening, for_queue)
     async with blocks.running(outlasts_cancellation=True):
         yield blocks, access

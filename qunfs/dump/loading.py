@@ -167,7 +167,7 @@ class Load:
     """A loader of one dump into a cluster.
 
     ``of`` is text with the total number of names, for progress messages.  ``key_fingerprint`` identifies the cluster's
-    contents key, and ``protocol`` is the cluster's protocol.
+    contents key.
     """
 
     def __init__(
@@ -177,10 +177,10 @@ class Load:
         on_progress: Callable[[str], None],
         of: str = "",
         key_fingerprint: bytes | None = None,
-        protocol: int = PROTOCOL,
     ) -> None:
         self._core, self._n, self._on_progress = core, n, on_progress
-        self._of, self._key_fingerprint, self._protocol = of, key_fingerprint, protocol
+        self._of = of
+        self._key_fingerprint = key_fingerprint
         self.names_key = False
         """True if the dump's header identifies the contents key that it needs."""
         self._batches = [_Batch() for _ in range(n)]
@@ -255,11 +255,8 @@ class Load:
 
     async def _begin(self, header: Header) -> None:
         _require_key(header, self._key_fingerprint)
-        if header.protocol > self._protocol:
-            raise LocalError(
-                f"this dump has volumes or ACLs that need protocol {header.protocol}, and the cluster uses "
-                f"{self._protocol}; first finish the upgrade: qunfs upgrade DIR --finish"
-            )
+        if header.protocol > PROTOCOL:
+            raise LocalError(f"this dump needs protocol {header.protocol}: load it with a newer release")
         self.names_key = header.key_fingerprint is not None
         try:
             status, _ = await self._update("load.begin", [ROOT], pack(header.dump))

@@ -132,7 +132,6 @@ class Code(Enum):
         note("copy that file here"),
         Step(Do.RESIZE, "finish the resize on the machine that began it:", joint=OR),
     )
-    BLOCKS_UNKNOWN = UNKNOWN, BLOCKS, note("upgrade it, or run this command on a client's machine")
     SCRUB_UNKNOWN = UNKNOWN, NONE, Step(Do.SCRUB, "when operations work, run:", argument="--quick")
     NO_CONTENTS_KEY = UNKNOWN, NONE, note("copy contents.key from another client's folder, or from your backup")
     NO_CLIENT_KEYS = UNKNOWN, NONE, note("run this command on a client's machine to see those")
@@ -145,7 +144,7 @@ class Code(Enum):
     MOUNT_KILLED = NOTICE, NONE, note("unmount it, and mount again")
     MOUNT_WAITING = NOTICE, NONE, note("bring back the servers that it waits for")
     MOUNT_EXPIRED = NOTICE, NONE, note("unmount it, and choose another snapshot")
-    SNAPSHOT_INCONSISTENT = NOTICE, NONE, Step(Do.TAKE_SNAPSHOT, "finish any upgrade, then run:")
+    SNAPSHOT_INCONSISTENT = NOTICE, NONE, Step(Do.TAKE_SNAPSHOT, "run:")
     UPDATES_REFUSED = NOTICE, NONE, note("see the mount's log")
 
     def __init__(self, severity: Severity, impact: Impact, *steps: Step) -> None:

@@ -30,13 +30,11 @@ from qunfs.health.replicas import (
 from qunfs.health.view import BlockServerStatus, ClusterView, ProbeResult, PublishedRecords, ResizeProgress, ResizeStage
 from qunfs.host import disks, mounts
 from qunfs.host.serve_options import _Cause, _last_failure
-from qunfs.net._causes import MALFORMED
 from qunfs.net.tls import TlsIdentity
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, Moved, QunfsError
 from qunfs.protocol.model.in_flight import usual_time
-from qunfs.protocol.model.protocol_numbers import RESIZING
 from qunfs.snapshots.catalog import SKEW_NS, CatalogEntry, SnapshotHeader, parse_head_untrusted
 from qunfs.snapshots.schedule import JOB as SNAPSHOT
 from qunfs.snapshots.schedule import has_never_had_files
@@ -143,9 +141,6 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
         trio.run(ask_all)
     except BaseExceptionGroup as group:
         raise main_error(group) from None
-    for server in view.blocks.keys() & view.status.those(lambda one: one.newest_protocol > RESIZING):
-        # Only older releases close a connection made with a server's keys, so a newer one must have replied.
-        view.blocks[server].is_up = view.blocks[server].usage is not None
     view.rows, (view.mounts, killed) = view.status.rows(), mounts.running_and_abandoned(cluster)
     view.killed_mounts = [(record, mounts.ending(Path(record.mountpoint))) for record in killed]
     _inspect_disks(view)
@@ -197,8 +192,7 @@ def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> 
         if len(calls.replies[server]) == len(verbs):
             usage, condition, catalog = calls.replies[server]
             return BlockServerStatus(True, None, usage, condition.losses, catalog, calls.round_trips_s[server])
-        has_hung_up = server in calls.connected_at and server in calls.why and MALFORMED not in calls.why[server]
-        return BlockServerStatus(has_hung_up and keys.peer.kind == "server", calls.why.get(server))
+        return BlockServerStatus(False, calls.why.get(server))
 
     calls = direct_queries.RequestBatch([bytes((messages.QUESTION, verb)) + question for verb in verbs], parse, seconds)
     calls.run(cluster, keys, range(cluster.n), to_blocks=True)

@@ -181,10 +181,7 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
             "goes by an older cluster.toml": (Code.CONFIG_OUTDATED, version < latest, outdated),
             "goes by a fork of this machine's cluster.toml": (Code.CONFIG_FORKED, server in forks, ""),
         }
-        remedies: dict[Code, Steps] = {
-            Code.REPLICA_REBUILDING: _CANNOT_FINISH if server in stuck else (),
-            Code.DATA_DAMAGED: () if replica.repairs_itself else (Step(Do.FROM_NOTHING, "check its disk, then run:"),),
-        }
+        remedies: dict[Code, Steps] = {Code.REPLICA_REBUILDING: _CANNOT_FINISH if server in stuck else ()}
         for text, (code, applies, detail) in rules.items():
             if applies:
                 one = _about(code, "replica", server, text, steps=remedies.get(code, ()))
@@ -272,8 +269,6 @@ def _of_block_servers(view: ClusterView) -> Iterator[Problem]:
             writable += 1
         if state.losses:
             yield _about(Code.BLOCKS_LOST, noun, server, "has lost blocks")
-        elif state.is_up and state.losses is None:
-            yield _about(Code.BLOCKS_UNKNOWN, noun, server, "reports lost blocks only to clients")
     if writable < needed:
         text = f"{counted(writable, 'block server')} can store a block, and each block needs {needed}"
         yield Problem(Code.BLOCKS_UNWRITABLE, None, text)

@@ -20,8 +20,7 @@ _STILL_SERVING: Final = (Code.SERVER_LIES, Code.DATA_DELETED, Code.DATA_DAMAGED)
 class Action(Enum):
     """An operation on a server: its refusal text, what the other servers must be fit for, and ignored problems."""
 
-    # The previous release does not report lost blocks to other servers, and that must not block an upgrade from it.
-    STOP = "cannot stop now", VOTES | METADATA | BLOCKS, Code.BLOCKS_UNKNOWN
+    STOP = "cannot stop now", VOTES | METADATA | BLOCKS
     ROTATE = "cannot get other keys now", VOTES | METADATA | BLOCKS | CONFIG
     REBUILD = "cannot start empty now", VOTES | METADATA | BLOCKS
     REPLACE = "cannot be replaced now", VOTES | METADATA | BLOCKS | CONFIG

@@ -19,7 +19,7 @@ from qunfs.upkeep.schedule import JobRecord
 
 @dataclass
 class BlockServerStatus:
-    """The status of a block server.  Up to protocol 13, it reports nothing to a caller that uses a server's keys."""
+    """The status of a block server."""
 
     is_up: bool
     reason: str | None = None
@@ -124,9 +124,7 @@ class ClusterView:
 
     def _may_accept_loss(self, server: int) -> bool:
         """Return whether an unreadable replica would start with ``--accept-loss``."""
-        if server in self._only_lost_newest:
-            return self._only_lost_newest[server]
-        return "--accept-loss" in self.unreadable[server]  # An earlier release has left only its message.
+        return self._only_lost_newest.get(server, False)
 
     def _allowed(self, steps: Steps) -> Steps:
         """Return the steps for the client that has asked: a confined one is not told to run an admin's commands."""

@@ -73,8 +73,6 @@ class Copier(ABC):
     """The name and version of the query that reads a page."""
     who: str
     """The name of the servers in error messages."""
-    uses_differences = True
-    """False if some replicas may be too old to send the changed rows of an object."""
     needs_all_pages = False
     """True to copy the rest of an object even after its pages have turned out to be of different versions."""
 
@@ -166,7 +164,7 @@ class Copier(ABC):
 
     async def _patch(self, source: ReplicaSource, base: bytes, page: ObjectPage) -> bool:
         """Write only the rows that differ between version ``base`` and the page's.  Return False if impossible."""
-        if not self.uses_differences or page.copied_version() == DEAD:
+        if page.copied_version() == DEAD:
             return False
         rows = await self._difference(source, page.obj, base, page.version)
         if rows is None or base == UNCOPIED:

@@ -18,7 +18,7 @@ from qunfs.protocol.model.errors import LocalError, OutcomeUnknown, Removed
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocol_numbers import MIRRORS, PROTOCOL, RESIZING
+from qunfs.protocol.model.protocol_numbers import RESIZING
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.scan.walk import SUPERUSER
 
@@ -39,16 +39,11 @@ class ObjectMover(Copier):
     who = "old servers"
 
     def __init__(
-        self,
-        quorums: QuorumSystem,
-        new: QueryUpdate,
-        notes: CopyProgress,
-        show: Callable[[str], None],
-        protocol: int = PROTOCOL,
+        self, quorums: QuorumSystem, new: QueryUpdate, notes: CopyProgress, show: Callable[[str], None]
     ) -> None:
-        """Initialize the copier.  ``quorums`` and ``protocol`` describe the old servers."""
+        """Initialize the copier.  ``quorums`` describes the old servers."""
         super().__init__(quorums, notes, show)
-        self._new, self.uses_differences = new, protocol >= MIRRORS
+        self._new = new
         self._slots = trio.CapacityLimiter(_PUTS_AT_ONCE)
 
     async def finish(self, sealed: ReplicaSource) -> None:

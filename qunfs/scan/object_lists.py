@@ -25,8 +25,7 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import Listed, Roll, RollReply, Status
 from qunfs.protocol.model.quorum import QuorumSystem, completing, mask_of, servers_of
 from qunfs.scan.abandoned_records import AbandonedRecords
-from qunfs.scan.histories import PATIENCE_S
-from qunfs.scan.histories import Replicas as Replicas
+from qunfs.scan.histories import PATIENCE_S, Replicas
 
 BUSY_MAX_S: Final = 10.0
 """How long a replica may keep replying BUSY for one page.  A correct replica is ready again within moments."""

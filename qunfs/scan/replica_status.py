@@ -13,7 +13,6 @@ from qunfs.protocol.model.disk_space import Room
 
 HELD: Final = ("live_objects", "dead_objects", "tombstones", "bytes_used", "bytes_on_disk")
 _COUNTS: Final = (*HELD, "uptime_s", "method", "answered", "queries", "barrier", "copy", "adopted", "syncs")
-_REPAIRING: Final = 16
 _TEXT_MAX: Final = 400
 _TYPES_MAX: Final = 4096
 _RELEASE_MAX: Final = 80
@@ -63,8 +62,6 @@ class ReplicaStatus:
         self.release = str(self.values.get("release", "unknown"))[:_RELEASE_MAX]
         self.protocol, self.newest_protocol = int(self.count("protocol")), int(self.count("newest_protocol"))
         """The protocol number in the replica's cluster.toml, and the newest one that its release supports."""
-        self.repairs_itself = self.newest_protocol >= _REPAIRING
-        """True if the replica's release fetches damaged objects again without a rebuild."""
         self.client_releases: list[tuple[int, str, int]] = _records(told.get("client_releases"), int, str, int)
         """The newest supported protocol, the release and the client number of each connected program."""
         ahead = self.values.pop("clock_ahead_s", None)

@@ -8,20 +8,19 @@ from typing import Final
 
 from qunfs.blocks import placing
 from qunfs.blocks.messages import StoreHealth
-from qunfs.cluster import FILE_NAME, Cluster
+from qunfs.cluster import FILE_NAME
 from qunfs.cluster.times import time_text
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.protocol_numbers import PIN_MARGINS
 from qunfs.upkeep.garbage_collection import require_right_clock
 from qunfs.upkeep.server_group import BlockCopies, BlockServerGroup
 
 
-def pin_margin_s(cluster: Cluster, keep_s: float) -> int:
+def pin_margin_s(keep_s: float) -> int:
     """Return how long a snapshot's pins outlast it, so that the next snapshots can rely on them.
 
     This is an eighth of ``keep_s`` in whole hours, and at most a day.
     """
-    return 3600 * min(max(0, int(keep_s) // (8 * 3600)), 24) if cluster.protocol >= PIN_MARGINS else 0
+    return 3600 * min(max(0, int(keep_s) // (8 * 3600)), 24)
 
 
 class SnapshotPinner:

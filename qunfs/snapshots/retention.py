@@ -2,7 +2,6 @@
 
 import time
 from collections.abc import Container
-from typing import Final
 
 from qunfs.blocks.names import HOLE
 from qunfs.protocol.model.errors import LocalError
@@ -11,9 +10,6 @@ from qunfs.snapshots.pinning import SnapshotPinner
 from qunfs.snapshots.scrubbing import pin_snapshots
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.server_group import BlockServerGroup
-
-_PROTOCOL: Final = 14
-"""Minimum protocol.  Older releases do not know RETAIN, and stop scrubbing a snapshot at its original expiry date."""
 
 
 async def prolong(survey: ReferenceScan, snapshot: Snapshot, keep_s: float) -> tuple[Snapshot, bool]:
@@ -63,8 +59,6 @@ async def prepare_drop(survey: ReferenceScan, going: Container[bytes]) -> tuple[
 
 
 async def _begin(holders: BlockServerGroup, keep_s: float = 0.0, retain: bool = False) -> SnapshotPinner:
-    if holders.blocks.cluster.protocol < _PROTOCOL:
-        raise LocalError(f"this needs protocol {_PROTOCOL}; upgrade all machines, then: qunfs upgrade DIR --finish")
     # Extend the surplus pins too: a drop of recent snapshots would end the younger pins that have replaced them.
     await (keeper := SnapshotPinner(holders, retain, everywhere=True)).begin_checked(keep_s)
     return keeper

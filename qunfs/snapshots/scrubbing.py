@@ -255,7 +255,7 @@ class _SnapshotScrubber:
 
     def _pin_date_of(self, snapshot: Snapshot) -> int:
         """Return when a snapshot's pins must end.  Later snapshots rely on the margin, also at a replaced server."""
-        return self._expiry_of(snapshot, pin_margin_s(self._holders.blocks.cluster, snapshot.head.keep_s))
+        return self._expiry_of(snapshot, pin_margin_s(snapshot.head.keep_s))
 
     def _expiry_of(self, snapshot: Snapshot, margin_s: int = 0) -> int:
         """Return a snapshot's expiry time, capped by ``keep_max``, which may have been lowered since it was taken."""

@@ -100,7 +100,7 @@ class SnapshotCreator:
         self._keep_s, self._label, self._began_ns = keep_s, label, time.time_ns()
         await self._begin(keep_s)
         cluster = self._holders.blocks.cluster
-        self._margin_ns = int(min(pin_margin_s(cluster, keep_s), cluster.times.keep_max_s - keep_s) * 1e9)
+        self._margin_ns = int(min(pin_margin_s(keep_s), cluster.times.keep_max_s - keep_s) * 1e9)
         try:
             with cached_mirror(cluster, self._show_progress) as mirror:
                 return await self._from_mirror(mirror)

@@ -21,7 +21,6 @@ from qunfs.driver.registers import open_registers
 from qunfs.fsck.findings import FINDINGS_MAX
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.protocol.model.protocol_numbers import VOLUME_CHARGES
 from qunfs.upkeep import _missing_blocks
 from qunfs.upkeep.reference_scan import ReferenceScan
 from qunfs.upkeep.server_group import left_out_lines
@@ -127,8 +126,7 @@ class _Sweep:
         self._began: dict[int, int] = {}
         self._after: dict[int, bytes] = {}
         self._done = self._total = 0
-        cluster = survey.core.cluster
-        self._charges = cluster.protocol >= VOLUME_CHARGES and any(client.volume for client in cluster.clients)
+        self._charges = any(client.volume for client in survey.core.cluster.clients)
         self.swept = [ServerGcCounts(server) for server in range(survey.holders.quorums.n)]
 
     async def read_clock(self, server: int) -> None:

@@ -6,7 +6,6 @@ from itertools import compress
 
 from qunfs.blocks import placing
 from qunfs.blocks.client import BlockClient
-from qunfs.protocol.model.protocol_numbers import VOLUME_CHARGES
 from qunfs.upkeep.server_group import BlockCopies, BlockServerGroup
 
 
@@ -61,8 +60,7 @@ async def _keep_charged(
     async def ask(server: int) -> None:
         charged[server] = set(compress(names, await holders.blocks.charged(server, names)))
 
-    if holders.blocks.cluster.protocol >= VOLUME_CHARGES:
-        await holders.each(ask, allowed_s=1.0)
+    await holders.each(ask, allowed_s=1.0)
     paid = {name for name in names if sum(name in charged.get(s, ()) for s in preferred[name]) > holders.quorums.b}
     for server, some in surplus.items():
         surplus[server] = [name for name in some if name in paid or name not in charged.get(server, some)]

@@ -13,7 +13,6 @@ from qunfs.blocks.encrypted_store import BlockStorage, EncryptedStore, SpaceRepo
 from qunfs.blocks.encryption import ContentsCipher
 from qunfs.cluster.times import DEFAULT_TIMES
 from qunfs.driver.nurseries import background
-from qunfs.protocol.model.protocol_numbers import FIRST
 from qunfs.vfs.write_back import QueuedBlockUploader
 from qunfs.vfs.write_errors import UnsavedFileList
 
@@ -37,8 +36,6 @@ class BlockAccess:
     for_shortening: BlockStorage | None = None
     for_queue: BlockStorage | None = None
     """The same block servers, for the blocks of commits in the write-back queue, which are sent before all others."""
-    protocol: Callable[[], int] = lambda: FIRST
-    """Callback that returns the cluster's current protocol."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +69,7 @@ async def replicating(
     ):
         async with background() as nursery:
             unstored = None if outbox is None else outbox.find
-            vault = EncryptedStore(access.servers, access.seal, cache, access.for_shortening, unstored, access.protocol)
+            vault = EncryptedStore(access.servers, access.seal, cache, access.for_shortening, unstored)
             yield RunningBlockAccess(
                 vault, access.room, nursery, access.may_write, access.grace_s, access.gauge, unsaved
             )

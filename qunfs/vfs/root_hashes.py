@@ -404,7 +404,7 @@ def outbox_of(client: LeaseHoldingClient | None, access: BlockAccess | None) -> 
         return None
     space = (lambda: math.inf) if access.gauge is None else access.gauge.space
     # Use an encrypted store without a cache, because the uploader outlives the mount's block cache.
-    repeating = AppendRetrier(client, EncryptedStore(access.servers, access.seal, protocol=access.protocol))
+    repeating = AppendRetrier(client, EncryptedStore(access.servers, access.seal))
     return QueuedBlockUploader(client, access.for_queue or access.servers, space, access.grace_s, repeating.repeat)
 
 

@@ -11,7 +11,6 @@ from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.blocks.names import BLOCK_BYTES, HOLE
 from qunfs.objects.contents import is_root
 from qunfs.objects.state import blocks_in
-from qunfs.protocol.model.protocol_numbers import PROTOCOL, UNCHECKED_PIECES
 from tests.support.block_trees import alive, collect, opened
 from tests.support.file_layers import SEAL
 
@@ -67,7 +66,7 @@ async def test_a_merge_fetches_the_stacks_of_its_blocks_together(blocks):
 
 @pytest.mark.parametrize("seed", range(6))
 async def test_a_lost_block_fails_only_what_touches_it(blocks, monkeypatch, seed):
-    """A full block, the partial last one, or a piece is lost.  Clients of both protocols take turns."""
+    """A full block, the partial last one, or a piece is lost."""
     monkeypatch.setattr(deltas, "PIECES_MAX", 3)
     monkeypatch.setattr(deltas, "RUNS_MAX", 4)
     chance, seen, lost = random.Random(seed), Counter(), 3 if seed % 3 == 1 else 1
@@ -96,9 +95,8 @@ async def test_a_lost_block_fails_only_what_touches_it(blocks, monkeypatch, seed
             new[at : at + len(data)] = data
         is_cut_within = size is not None and size < min(len(model), start + BLOCK_BYTES)
         is_touched = is_cut_within or any(touches(at, len(data)) for at, data in writes)
-        protocol = chance.choice([UNCHECKED_PIECES - 1, PROTOCOL, PROTOCOL])
         try:
-            draft = await commit(blocks, version, writes, size, protocol=protocol)
+            draft = await commit(blocks, version, writes, size)
         except OSError as error:
             assert (is_touched, error.errno) == (True, errno.EIO)  # noqa: PT017
             seen["refused"] += 1
@@ -127,11 +125,9 @@ async def test_a_lost_block_fails_only_what_touches_it(blocks, monkeypatch, seed
     assert await opened(blocks, version).read(0, len(model)) == model
 
 
-async def test_no_piece_overlays_a_lost_block_while_earlier_releases_may_have_to_merge_it(blocks):
+async def test_a_piece_may_overlay_a_lost_block(blocks):
     version = (await commit(blocks, None, [(0, b"a" * BLOCK_BYTES + b"b" * BLOCK_BYTES)])).base
     del blocks.kept[await leaf_of(blocks, version, 0)]
-    with pytest.raises(OSError, match="gone"):
-        await commit(blocks, version, [(0, b"x")], protocol=UNCHECKED_PIECES - 1)
     assert await (await commit(blocks, version, [(0, b"x")])).read(0, 1) == b"x"
 
 

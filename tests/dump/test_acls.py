@@ -1,18 +1,15 @@
 """Dumps keep ACLs."""
 
-import io
 import json
 from pathlib import Path
 
 import pytest
 
 from qunfs.dump.lines import InvalidLine, parse_line
-from qunfs.dump.loading import Load
 from qunfs.objects.ids import ROOT
-from qunfs.protocol.model.errors import LocalError
 from tests.support.acls import ACCESS, DEFAULT, SHARED, encode, getfacl, setfacl, with_entries
 from tests.support.damage import CheckedNamespace
-from tests.support.dumps import dump, grow, load, new_core, quiet, tree_of
+from tests.support.dumps import dump, grow, load, new_core, tree_of
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
@@ -21,14 +18,13 @@ STORED = Path(__file__).with_name("dump-protocol-14.jsonl")
 """A volume /v with the default ACL ``SHARED``, in which the directory d and the file f were created."""
 
 
-async def test_acls_load_only_with_protocol_14(bench: CheckedNamespace) -> None:
+async def test_a_dump_with_acls_names_protocol_14_and_loads(bench: CheckedNamespace) -> None:
     await bench.make(ROOT, b"without")
     assert b"acl" not in (await dump(bench))[0]
     await setfacl(bench.service, ROOT, with_entries(32), DEFAULT)
     await grow(bench, names=3)
     (data, _), other = await dump(bench), new_core()
-    with pytest.RaisesGroup(pytest.RaisesExc(LocalError, match="finish the upgrade")):
-        await Load(other, 1, quiet, protocol=13).run(io.BytesIO(data))
+    assert json.loads(data.splitlines()[0])["protocol"] == 14
     await load(other, data)
     assert tree_of(other) == tree_of(bench.core)
 

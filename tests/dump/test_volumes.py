@@ -1,29 +1,35 @@
 """Dumps keep volumes."""
 
-import io
 import json
 
 import pytest
 
 from qunfs.dump.lines import InvalidLine, parse_line
-from qunfs.dump.loading import Load
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import unpack_attributes
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from tests.support.damage import CheckedNamespace, make_volume
-from tests.support.dumps import dump, load, new_core, quiet, tree_of
+from tests.support.dumps import dump, load, new_core, tree_of
 
 pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 
-async def test_volumes_load_only_with_protocol_14(bench: CheckedNamespace) -> None:
+async def test_a_dump_with_volumes_names_protocol_14_and_loads(bench: CheckedNamespace) -> None:
     await bench.make(await bench.make_dir(await make_volume(bench), b"d"), b"f", size=5, store=b"s" * 16)
     (data, _), other = await dump(bench), new_core()
-    with pytest.RaisesGroup(pytest.RaisesExc(LocalError, match="finish the upgrade")):
-        await Load(other, 1, quiet, protocol=13).run(io.BytesIO(data))
-    assert other.state.dump() == new_core().state.dump()
+    assert json.loads(data.splitlines()[0])["protocol"] == 14
     await load(other, data)
     assert tree_of(other) == tree_of(bench.core)
+
+
+async def test_a_dump_that_needs_a_later_protocol_is_refused(bench: CheckedNamespace) -> None:
+    await make_volume(bench)
+    data = (await dump(bench))[0].replace(b'"protocol":14', b'"protocol":%d' % (PROTOCOL + 1))
+    other = new_core()
+    with pytest.RaisesGroup(pytest.RaisesExc(LocalError, match="newer release")):
+        await load(other, data)
+    assert other.state.dump() == new_core().state.dump()
 
 
 async def test_other_dumps_have_no_new_fields(bench: CheckedNamespace) -> None:

@@ -35,7 +35,6 @@ from qunfs.protocol.model.protocol_numbers import MIRRORS, RESIZING
 from qunfs.protocol.replica.update_pauses import UpdatePauses
 from qunfs.protocol.store.row_log import RowLog
 from qunfs.protocol.store.versions import VersionStore
-from qunfs.resize.objects import ObjectMover
 from tests.simulation.files import CRED
 from tests.simulation.mirrors import genesis_with, rows_in
 from tests.simulation.resizes_ledgers import writing
@@ -340,16 +339,14 @@ def test_an_object_is_removed_between_two_pages(scene: MirrorScene) -> None:
     assert (scene.update(), rows_in(scene.mirror, LARGE)) == (True, {})
 
 
-@pytest.mark.parametrize(("protocol", "reads"), [(MIRRORS, 1), (RESIZING, 4)])
-def test_a_resize_patches_if_its_protocol_can(scene: MirrorScene, protocol: int, reads: int) -> None:
-    scene.mover = ObjectMover(scene.old.quorums, Way(scene.new), scene.notes, lambda _: None, protocol)
+def test_a_resize_patches_a_large_object(scene: MirrorScene) -> None:
     scene.way.late = (5,)
     scene.write(LARGE)
     scene.one_pass()
     scene.write(LARGE)
     scene.way.reads.clear()
     scene.finish()
-    assert (len(scene.way.reads), _rows(scene.new, LARGE)) == (reads, _rows(scene.old, LARGE))
+    assert (len(scene.way.reads), _rows(scene.new, LARGE)) == (1, _rows(scene.old, LARGE))
 
 
 def test_a_resize_does_not_patch_a_value_that_is_half_copied(scene: MirrorScene) -> None:

@@ -21,7 +21,6 @@ from qunfs.health.probe import COUNTER
 from qunfs.host import processes
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
-from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 from qunfs.protocol.model.quorum import threshold
 from qunfs.scan.walk import SUPERUSER
@@ -84,14 +83,6 @@ def test_what_cannot_be_done_changes_nothing(tmp_path, words, why):
     made = cluster.create(tmp_path / "c", b=0)
     assert why in said("resize", made.directory, *words, code=1)
     assert cluster.load(made.directory) == made
-
-
-@pytest.mark.full
-def test_a_cluster_with_the_older_protocol_is_sent_to_finish_its_upgrade(tmp_path):
-    made = cluster.create(tmp_path / "c", b=0)
-    (made.directory / "cluster.toml").write_text(text_of(made).replace(f"protocol = {made.protocol}\n", ""))
-    with pytest.raises(LocalError, match="upgrade DIR --finish"):
-        resizing.begin(made.directory, threshold(1))
 
 
 @pytest.mark.full

@@ -345,13 +345,6 @@ async def test_prolonging_fails_unless_enough_servers_enter_the_date(servers: Se
         await prolong(servers, good)
 
 
-async def test_prolonging_waits_for_the_end_of_an_upgrade(servers: Servers) -> None:
-    good = await servers.take()
-    servers.cluster = replace(servers.cluster, protocol=13)
-    with pytest.raises(LocalError, match="--finish"):
-        await prolong(servers, good)
-
-
 async def prepare_drop(servers: Servers, old: Snapshot) -> DropOrder:
     async with servers.user(OPERATOR) as user:
         return DropOrder(9, 0, await retention.prepare_drop(user.survey, {old.listing.name}))

@@ -6,7 +6,6 @@ import sqlite3
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import closing
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -146,13 +145,6 @@ async def test_an_unchanged_snapshot_that_is_kept_equally_long_pins_no_file(scen
     scene.require_pins(second := await scene.snapshot(7))
     assert not scene.pinned.intersection(scene.contents)
     assert first.until_ns < second.until_ns <= time.time_ns() + 7 * DAY_S * 10**9
-
-
-async def test_no_snapshot_relies_on_a_margin_that_older_scrubs_omit(scene: MirroredTree) -> None:
-    scene.cluster = replace(scene.cluster, protocol=14)
-    await scene.snapshot(7)
-    await scene.snapshot(7)
-    assert scene.pinned.issuperset(scene.contents)
 
 
 async def test_a_scrub_restores_the_margin_that_the_next_snapshot_relies_on(scene: MirroredTree) -> None:

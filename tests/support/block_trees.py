@@ -5,13 +5,12 @@ from qunfs.blocks.cache import BlockCache
 from qunfs.blocks.draft import ContentsVersion, FileDraft
 from qunfs.blocks.encrypted_store import EncryptedStore
 from qunfs.blocks.names import HOLE
-from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from tests.support.file_layers import SEAL
 
 
-def opened(blocks, version=None, protocol=PROTOCOL, **cache):
+def opened(blocks, version=None, **cache):
     """By a client that has nothing cached."""
-    draft = FileDraft(EncryptedStore(blocks, SEAL, BlockCache(**cache), protocol=lambda: protocol))
+    draft = FileDraft(EncryptedStore(blocks, SEAL, BlockCache(**cache)))
     draft.begin_at(version or ContentsVersion())
     return draft
 

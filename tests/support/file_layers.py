@@ -17,7 +17,6 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
-from qunfs.protocol.model.protocol_numbers import PROTOCOL
 from qunfs.vfs.content_store import ContentStore
 from qunfs.vfs.files import FileTable
 from qunfs.vfs.inodes import Inodes
@@ -118,7 +117,7 @@ async def mount(tmp_path, nursery, blocks):
         def make(replicated=True, store=None, grace_s=86400, has_kernel=True, lists_unsaved=True):
             number = next(numbers)
             store = store or stack.enter_context(contextlib.closing(ContentStore(tmp_path / str(number))))
-            vault = EncryptedStore(blocks, SEAL, for_shortening=blocks.for_shortening, protocol=lambda: PROTOCOL)
+            vault = EncryptedStore(blocks, SEAL, for_shortening=blocks.for_shortening)
             unsaved = stack.enter_context(contextlib.closing(UnsavedFileList(store.folder))) if lists_unsaved else None
             replication = RunningBlockAccess(
                 vault, lambda: None, nursery, lambda: True, lambda: grace_s, blocks, unsaved

@@ -82,7 +82,6 @@ CASES = {
     },
     "NAMESPACE_LOST": {"has_lost_namespace": True},
     "RESIZE_UNFINISHED": {"resize": ResizeProgress(ResizeStage.SWITCHED, [])},
-    "BLOCKS_UNKNOWN": {"blocks": {0: {"losses": None}}},
     "SCRUB_UNKNOWN": {"records": PublishedRecords()},
     "NO_CONTENTS_KEY": {"probe": ProbeResult(_key_failure="no such file")},
     "NO_CLIENT_KEYS": {"has_client_keys": False, "records": PublishedRecords()},
@@ -102,7 +101,6 @@ DOWN = {"stopped", "empty", "unreadable", "late", "power cut"}
 REPORTS = {
     "deleted": {"files_deleted": True},
     "damaged": {"damaged_objects": 1},
-    "damaged, old release": {"damaged_objects": 1, "newest_protocol": 15},
 }
 FAULTS = [*sorted(DOWN), *REPORTS, "liar", "lost blocks"]
 
@@ -120,6 +118,7 @@ def view_with(made, faults):
     for server in having("empty", "late"):
         view.rows[server]["lacks_data"] = "empty"
     view.proofs = [{"server": server, "proof": True} for server in having("liar")]
-    view.unreadable = dict.fromkeys(having("unreadable"), "") | dict.fromkeys(having("power cut"), "--accept-loss")
+    view.unreadable = dict.fromkeys(having("unreadable", "power cut"), "")
+    view._only_lost_newest = dict.fromkeys(having("power cut"), True)
     view.missing_disks = {server: disks.why_missing(made, made.data_directory(0)) for server in having("late")}
     return view

@@ -14,7 +14,6 @@ PASSES = "docs/internals/mirror.md, a pass"
 LARGE = "docs/internals/mirror.md, large objects"
 HOLDS = "docs/internals/mirror.md, holds"
 FILE = "docs/internals/mirror.md, the file"
-OLDER = "docs/internals/mirror.md, protocols 12 and 13"
 TESTS = "tests/mirror/test_incremental_copy.py::test_"
 QUORUMS = type(threshold(1))
 
@@ -116,16 +115,10 @@ def half_copied_values_are_patched() -> None:
     wrap(Copier._patch, lambda real, *given: real(*given[:-1], given[-1]._replace(start=FIRST)))
 
 
-@mutant("a resize patches large objects", LARGE, f"{TESTS}a_resize_patches_if_its_protocol_can")
+@mutant("a resize patches large objects", LARGE, f"{TESTS}a_resize_patches_a_large_object")
 def a_resize_reads_objects_whole() -> None:
     """A large, busy directory lengthens the pause."""
     ObjectMover._patch = _false
-
-
-@mutant("older replicas are not asked for differences", OLDER, f"{TESTS}a_resize_patches_if_its_protocol_can")
-def a_resize_patches_in_any_protocol() -> None:
-    """Older replicas hang up on the resize."""
-    wrap(ObjectMover.__init__, lambda real, *given: real(*given[:5]))
 
 
 @mutant("the mirror asks for a hold", HOLDS, f"{TESTS}a_hold_gives_a_moment_beside_a_writer_that_never_rests")

@@ -95,7 +95,7 @@ def differences_have_any_type() -> None:
     returns(admission.may_move, True, inside=Replica._take)
 
 
-@mutant("a resize gets all rows of a difference", PASSES, f"{TESTS}a_resize_patches_if_its_protocol_can")
+@mutant("a resize gets all rows of a difference", PASSES, f"{TESTS}a_resize_patches_a_large_object")
 def a_resize_gets_filtered_differences() -> None:
     """The duplicate cache of a large directory is outdated, so an update runs twice."""
     returns(admission.may_move, False, inside=Replica._take)
