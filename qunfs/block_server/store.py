@@ -17,7 +17,6 @@ from typing import Final, TypeVar
 
 from qunfs.base.formatting import counted
 from qunfs.block_server import index, pins
-from qunfs.block_server.folder import FORMAT as FORMAT
 from qunfs.block_server.folder import DataDirectory
 from qunfs.block_server.index import Index, IndexEntry
 from qunfs.block_server.log import SEGMENT_BYTES, SUFFIX, Log, Record, footprint

@@ -1,6 +1,6 @@
 """The wire and storage format versions that ``qunfs --version`` prints.  See docs/reference/formats.md."""
 
-from qunfs.block_server import store as blocks
+from qunfs.block_server import folder as blocks
 from qunfs.blocks import tree
 from qunfs.cluster import file as cluster_file
 from qunfs.dump import lines as dump

@@ -31,7 +31,6 @@ from qunfs.cluster.model import (
     resize_key,
 )
 from qunfs.cluster.snapshots import Snapshots
-from qunfs.cluster.tables import LEVELS_MAX as LEVELS_MAX
 from qunfs.cluster.tables import REMEDY, ConfigTable
 from qunfs.cluster.times import TIME_KEYS, Times
 from qunfs.protocol.model.errors import LocalError

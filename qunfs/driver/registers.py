@@ -13,7 +13,6 @@ from qunfs.driver.base import ClientNetworkDriver, log
 from qunfs.driver.timeouts import move_on_if_stalled
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.registers.client import RegisterClient
-from qunfs.registers.client import Unsettled as Unsettled
 from qunfs.registers.messages import READ_ONLY, REFUSALS
 from qunfs.registers.variants import Variant, u_dissemination
 

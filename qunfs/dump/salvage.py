@@ -25,7 +25,7 @@ from qunfs.protocol.model.operation import FINAL_KEY, TYPE_KEY
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica import duplicate_requests
 from qunfs.protocol.store.interface import StoreView, compare, patched
-from qunfs.protocol.store.versions import Genesis
+from qunfs.protocol.store.object_cache import Genesis
 from qunfs.scan.namespace_database import ReadState, signed
 
 _PAGE: Final = 256

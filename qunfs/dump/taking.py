@@ -11,11 +11,10 @@ from uuid import uuid4
 import trio
 
 from qunfs.dump.copy import NamespaceCopy
-from qunfs.dump.lines import Header
+from qunfs.dump.lines import EXTENSIONS_SINCE, Header
 from qunfs.dump.writing import DumpStats, Writer
 from qunfs.mirror.namespace import Mirror, MirrorClient
 from qunfs.protocol.model.change_feed_pages import ID_BYTES
-from qunfs.protocol.model.protocol_numbers import SHARING
 from qunfs.protocol.model.quorum import QuorumSystem
 
 STILL_S: Final = 30.0
@@ -66,6 +65,6 @@ async def write_copy(
 ) -> DumpStats:
     """Write a copy of a namespace to a file as a new dump."""
     made = datetime.now(UTC).isoformat(timespec="seconds")
-    protocol = SHARING if copy.has_extensions() else 0
+    protocol = EXTENSIONS_SINCE if copy.has_extensions() else 0
     header = Header(uuid4().bytes, made, key_fingerprint if copy.has_roots() else None, protocol)
     return await Writer(copy, file, on_progress, moment).write(header)

@@ -84,7 +84,7 @@ class RowComparison:
         async def ask(server: int) -> None:
             reply = await self._replicas.ask(server, Query(tuple(items)), PATIENCE_S)
             results = reply.results if isinstance(reply, QueryReply) else ()
-            # A refusal may only mean that it has an older release or another cluster.toml.
+            # A refusal may only mean that it has another cluster.toml.
             if len(results) == len(pages) and all(one.code is not Code.BAD_ARGUMENT for one in results):
                 replies[server] = results
 

@@ -69,8 +69,8 @@ class Copier(ABC):
     Methods may raise QunfsError and sqlite3.Error.
     """
 
-    method: tuple[str, int]
-    """The name and version of the query that reads a page."""
+    method: str
+    """The name of the query that reads a page."""
     who: str
     """The name of the servers in error messages."""
     needs_all_pages = False
@@ -209,10 +209,10 @@ class Copier(ABC):
 
     async def _read(self, source: ReplicaSource, objects: Sequence[int], start: Position = FIRST) -> list[ObjectPage]:
         """Read a page of each object, from all preferred quorums at once."""
-        (name, protocol), pages = self.method, list[ObjectPage]()
+        pages: list[ObjectPage] = []
         groups: defaultdict[int, list[CachedAnswer]] = defaultdict(list)
         for obj in objects:
-            call = Call(name, ((obj, ""),), pack(start), SUPERUSER, version=protocol)
+            call = Call(self.method, ((obj, ""),), pack(start), SUPERUSER)
             groups[obj % self._quorums.n].append(CachedAnswer(call))
 
         async def read(group: list[CachedAnswer]) -> None:

@@ -20,7 +20,6 @@ from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.lease import leases_in, object_of
 from qunfs.protocol.model.messages import UpdatePauseRequest
 from qunfs.protocol.model.operation import FINAL_KEY, Credentials
-from qunfs.protocol.model.protocol_numbers import MIRRORS
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 from qunfs.scan.walk import SUPERUSER
 
@@ -95,7 +94,7 @@ class Mirror(Copier):
     attach a cached value (*memo*) to each, which any change in the range discards.
     """
 
-    method = (READ_NAMESPACE, MIRRORS)
+    method = READ_NAMESPACE
     who = "replicas"
     needs_all_pages = True
 

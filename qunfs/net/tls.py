@@ -151,11 +151,6 @@ class TlsChannel:
         """Return the peer's verified certificate (DER).  Valid only after the handshake."""
         return self._tls.getpeercert(binary_form=True)
 
-    def version_untrusted(self) -> int | None:
-        """Return the cluster.toml version that the connecting peer reports.  Valid only after the handshake."""
-        caller = self.caller_untrusted()
-        return None if caller is None else caller.file_version
-
     def caller_untrusted(self) -> PeerVersions | None:
         """Return the versions that the connecting peer reports.  Valid only after the handshake."""
         return caller_untrusted(vars(self._tls).get("called_as") or "")

@@ -18,7 +18,6 @@ from qunfs.protocol.model.errors import LocalError, OutcomeUnknown, Removed
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocol_numbers import RESIZING
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.scan.walk import SUPERUSER
 
@@ -35,7 +34,7 @@ _PUTS_AT_ONCE: Final = 16
 class ObjectMover(Copier):
     """A ``Copier`` that writes objects to the new set of servers."""
 
-    method = (READ, RESIZING)
+    method = READ
     who = "old servers"
 
     def __init__(
@@ -82,7 +81,7 @@ class ObjectMover(Copier):
         argument = pack([(page.obj, page.start[0], page.stop and page.stop[0], page.chunks) for page in pages])
         fresh = [one.obj for one in pages if one.start == FIRST and self._notes.version_of(one.obj) == UNCOPIED]
         pairs = tuple((obj, "") for obj in objects)
-        call = Call(PUT, pairs, argument, SUPERUSER, objects[0], frozenset(fresh), everyone=True, version=RESIZING)
+        call = Call(PUT, pairs, argument, SUPERUSER, objects[0], frozenset(fresh), everyone=True)
         try:
             is_done = msgpack.unpackb(await self._new.update(call))
         except OutcomeUnknown as error:

@@ -45,7 +45,6 @@ from qunfs.server.checkpoints import CheckpointScheduler
 from qunfs.server.compaction import CompactionScheduler
 from qunfs.server.fair_scheduler import FairScheduler
 from qunfs.server.lmdb_rows import Durability
-from qunfs.server.peer_links import QUEUED_FOR_PEER_MAX as QUEUED_FOR_PEER_MAX
 from qunfs.server.peer_links import PeerLinks
 from qunfs.server.registers import RegisterService
 from qunfs.server.store import ACCEPTED_LOSS, ReplicaStore, open_store, set_aside

@@ -9,9 +9,10 @@ import time
 from collections.abc import Mapping
 from typing import Any, Final
 
-from qunfs.driver.registers import Registers, Unsettled
+from qunfs.driver.registers import Registers
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.registers.client import Unsettled
 
 _TEXT_MAX: Final = 300
 _SIGNATURE_BYTES: Final = 64

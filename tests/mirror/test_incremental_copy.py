@@ -31,7 +31,6 @@ from qunfs.protocol.model.errors import MalformedMessage, OperationRefused
 from qunfs.protocol.model.history import ZERO_TIMESTAMP
 from qunfs.protocol.model.messages import ChangeFeedRequest, Reply, Sync, SyncReply, UpdatePauseRequest
 from qunfs.protocol.model.operation import FIRST_ROW, NO_ARGUMENT, Call, Credentials
-from qunfs.protocol.model.protocol_numbers import MIRRORS, RESIZING
 from qunfs.protocol.replica.update_pauses import UpdatePauses
 from qunfs.protocol.store.row_log import RowLog
 from qunfs.protocol.store.versions import VersionStore
@@ -131,7 +130,7 @@ def scene(tmp_path: Path):
 
 
 def _reading(obj: int, argument: object = (b"", 0), who: Credentials = CRED) -> Call:
-    return Call(READ_NAMESPACE, ((obj, ""),), pack(argument), who, version=MIRRORS)
+    return Call(READ_NAMESPACE, ((obj, ""),), pack(argument), who)
 
 
 # ---- Passes
@@ -352,7 +351,7 @@ def test_a_resize_patches_a_large_object(scene: MirrorScene) -> None:
 def test_a_resize_does_not_patch_a_value_that_is_half_copied(scene: MirrorScene) -> None:
     def put(key: bytes, value: bytes) -> None:
         argument = pack([(A, key, key + b"\0", [(key, 0, value)])])
-        scene.way.do(Call(PUT, ((A, ""),), argument, CRED, A, version=RESIZING))
+        scene.way.do(Call(PUT, ((A, ""),), argument, CRED, A))
 
     put(b"a", bytes(PAGE_BYTES - 1000))
     put(b"b", b"1" * 20_000)

@@ -40,7 +40,6 @@ from qunfs.protocol.model.errors import LocalError, MalformedMessage, OperationR
 from qunfs.protocol.model.messages import ChangeFeedReply, ChangeFeedRequest
 from qunfs.protocol.model.operation import SESSION_BYTES, Call
 from qunfs.protocol.model.packing import pack
-from qunfs.protocol.model.protocol_numbers import RESIZING
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.model.read_leases import HONOURED_S, TERM_S
 from qunfs.protocol.replica.change_feed_replies import news_of
@@ -57,9 +56,9 @@ pytestmark = pytest.mark.full
 
 
 OBJECT = 1 << 40
-READING = Call(resize_methods.READ, ((OBJECT, ""),), pack((b"", 0)), SUPERUSER, version=RESIZING)
+READING = Call(resize_methods.READ, ((OBJECT, ""),), pack((b"", 0)), SUPERUSER)
 _PAGES = pack([(OBJECT, b"", None, [(b"key", 0, b"value")])])
-WRITING = Call(resize_methods.PUT, ((OBJECT, ""),), _PAGES, SUPERUSER, OBJECT, version=RESIZING)
+WRITING = Call(resize_methods.PUT, ((OBJECT, ""),), _PAGES, SUPERUSER, OBJECT)
 
 
 def begun(directory, b=0):
@@ -280,7 +279,7 @@ def test_replicas_tell_news_only_to_the_keys_and_to_root(sets):
 
 @pytest.mark.quick
 def test_no_chain_can_hold_a_raw_update():
-    assert REGISTRY.find(resize_methods.PUT, RESIZING).alone
+    assert REGISTRY.find(resize_methods.PUT, 1).alone
 
 
 # ---- the lookout

@@ -20,7 +20,6 @@ from qunfs.protocol.model.errors import LocalError, OperationRefused, OutcomeUnk
 from qunfs.protocol.model.messages import ChangeFeedRequest, Type
 from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.parsing import parse_to_server_untrusted
-from qunfs.protocol.model.protocol_numbers import RESIZING
 from qunfs.protocol.replica.duplicate_requests import KEPT_US
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.resize.objects import ObjectMover
@@ -190,14 +189,14 @@ def test_the_mover_notices_that_the_new_servers_have_lost_their_data(scene: Scri
 
 
 def test_only_the_keys_read_raw_rows(scene: ScriptedResize) -> None:
-    call = Call(READ, ((A, ""),), pack((b"", 0)), CRED, version=RESIZING)
+    call = Call(READ, ((A, ""),), pack((b"", 0)), CRED)
     assert unpack(scene.way.do(call)[0].value) == ((), None)
     with pytest.raises(OperationRefused):
         scene.user.do(call)
 
 
 def test_only_the_keys_write_raw_rows(scene: ScriptedResize) -> None:
-    call = Call(PUT, ((A, ""),), pack([(A, b"", None, [(b"key", 0, b"value")])]), CRED, A, version=RESIZING)
+    call = Call(PUT, ((A, ""),), pack([(A, b"", None, [(b"key", 0, b"value")])]), CRED, A)
     with pytest.raises(OperationRefused):
         scene.user.do(call)
     assert _rows(scene.old, A) == {}

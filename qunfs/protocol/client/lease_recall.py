@@ -4,8 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from qunfs.protocol.client.context import ClientContext, Leave, Pause, Running
-from qunfs.protocol.client.holder_timeout import WAIT_S as WAIT_S
-from qunfs.protocol.client.holder_timeout import HolderTimeout, may_hide_updates, report_overtaking
+from qunfs.protocol.client.holder_timeout import WAIT_S, HolderTimeout, may_hide_updates, report_overtaking
 from qunfs.protocol.client.query_attempts import ask_replicas
 from qunfs.protocol.model.errors import WrongType
 from qunfs.protocol.model.lease import (

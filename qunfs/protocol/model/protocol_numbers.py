@@ -12,18 +12,6 @@ OLDEST: Final = 17
 """The oldest protocol that this release speaks, which is the previous release's newest."""
 FIRST: Final = 12
 """The protocol of a cluster.toml that specifies none.  Operations encode it as version 1."""
-RESIZING: Final = 13
-"""The protocol that added the messages and methods for resizing a cluster."""
-MIRRORS: Final = 14
-"""The protocol that added update holds and row differences for mirrors, and opened the change feed to admin clients."""
-SHARING: Final = 14
-"""The protocol that added volumes and ACLs."""
-VOLUME_CHARGES: Final = 15
-"""The protocol from which gc tells the block servers in which volume each block is used."""
-PIN_MARGINS: Final = 15
-"""The protocol from which snapshots and scrubs pin blocks beyond a snapshot's expiry date."""
-UNCHECKED_PIECES: Final = 15
-"""The protocol from which every client can merge delta blocks that overlay a lost block, so writers need not check."""
 PROTOCOL_END: Final = 1 << 16
 """Exclusive upper bound of protocol numbers.
 

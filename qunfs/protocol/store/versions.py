@@ -79,8 +79,7 @@ from qunfs.protocol.store.layout import (
     written_ms,
 )
 from qunfs.protocol.store.migration import RELEASED_FORMAT, ReleasedRows
-from qunfs.protocol.store.object_cache import CACHED_VERSIONS
-from qunfs.protocol.store.object_cache import Genesis as Genesis
+from qunfs.protocol.store.object_cache import CACHED_VERSIONS, Genesis
 from qunfs.protocol.store.object_counts import page_of_ended
 from qunfs.protocol.store.object_list import page, page_of_histories
 from qunfs.protocol.store.row_log import RowLog

@@ -1,5 +1,7 @@
 """The Python names that the manual promises, with their parameters."""
 
+import ast
+import inspect
 import re
 from importlib import import_module
 from pkgutil import resolve_name
@@ -9,7 +11,7 @@ from tests.compat.promise import signatures
 EXPORTING = ("qunfs", "qunfs.cluster")
 """The modules whose ``__all__`` is promised."""
 WHOLE = ("qunfs.nfs.types", "qunfs.registers.variants")
-"""The modules in which every public class and function is promised."""
+"""The modules in which every public name is promised."""
 NOT_CONSTRUCTED = ("qunfs:Client", "qunfs:Registers")
 """Programs get these from ``connect`` and ``open_registers``."""
 NFS = "qunfs:Client.nfs"
@@ -48,5 +50,12 @@ def _is_promised(name, shown):
 
 
 def _own(module):
-    found = vars(import_module(module)).items()
-    return [name for name, each in found if name[0] != "_" and getattr(each, "__module__", "") == module]
+    """Return the public names that a module defines, or exports as ``from x import y as y``."""
+    names = []
+    for node in ast.parse(inspect.getsource(import_module(module))).body:
+        match node:
+            case ast.FunctionDef(name=name) | ast.ClassDef(name=name) | ast.AnnAssign(target=ast.Name(id=name)):
+                names.append(name)
+            case ast.ImportFrom(names=aliases):
+                names += [alias.name for alias in aliases if alias.asname == alias.name]
+    return [name for name in names if not name.startswith("_")]

@@ -22,11 +22,11 @@ from qunfs.bench.harness.result_format import Figures, medians, record
 from qunfs.bench.harness.runs import Servers, Tell, Timing, combined, loops, undisturbed
 from qunfs.bench.system import System, temporary_replicas
 from qunfs.bench.workloads.counters.counter import MODULE
-from qunfs.bench.workloads.counters.counter_client import FIRST_COUNTER, CounterClientParameters
+from qunfs.bench.workloads.counters.counter_client import CounterClientParameters
+from qunfs.objects.ids import FIRST_COUNTER
 
 CLIENTS: Final = 5
 CONTENDING_MAX: Final = CLIENTS - 1
-GROUPS: Final = ("shared", "contending", "isolated")
 
 
 def temporary_cluster(b: int, durability: str, place: Path | None, on_step: Tell) -> AbstractContextManager[System]:

@@ -18,7 +18,6 @@ from qunfs.cluster import load as load_cluster
 from qunfs.driver.client import QuClient, open_client
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
-from qunfs.objects.ids import FIRST_COUNTER as FIRST_COUNTER
 from qunfs.protocol.model.operation import Call, Credentials
 from qunfs.protocol.model.packing import pack
 
