@@ -1,18 +1,18 @@
 """qunfs: a Byzantine-fault-tolerant NFSv3 metadata service on the Query/Update protocol.
 
-    entry points           api, cli
-    measuring              bench, adversary
-    running a cluster      daemons, deploy, admin, health, metrics
-    tools                  resize, snapshots, upkeep, dump, fsck, mirror, scan
-    front ends, servers    fuse_client, nfsd; server, block_server
-    file layer             vfs, locks
-    support                host, blocks, driver, own_types, cluster, net, base
-    procedures             nfs, delegation
+    measuring              bench
+    entry points           cli, daemons, api
+    operating a cluster    admin, maintenance
+    front ends             fuse_client, nfsd
+    clients and servers    client, server
+    support                host, cluster, net, base
+    procedures             nfs
     objects                objects, registers
     Query/Update           protocol
 
 A package imports only from packages that come later in this table, which docs/internals/architecture.md explains.
-Outside the layers, ``native`` loads compiled code in place of the sources.
+Outside the layers, ``native`` loads compiled code in place of the sources.  In a checkout, ``bench``,
+``fuse_client`` and ``server`` are symbolic links to the folders beside this package.
 
 docs/reference/api.md describes the public API.  Each of its names is imported on first use.
 """
@@ -51,12 +51,12 @@ __all__ = [
 if TYPE_CHECKING:
     from qunfs.api.client import Client, connect
     from qunfs.api.clusters import start_cluster, stop_cluster
+    from qunfs.api.own_types.object_type import MethodError, ObjectType, State
+    from qunfs.client.driver.registers import Registers, open_registers
     from qunfs.cluster import Cluster
     from qunfs.cluster import create as create_cluster
     from qunfs.cluster import load as load_cluster
-    from qunfs.driver.registers import Registers, open_registers
     from qunfs.objects.ids import ROOT
-    from qunfs.own_types.object_type import MethodError, ObjectType, State
     from qunfs.protocol.model.errors import OperationRefused, OutcomeUnknown, QunfsError
     from qunfs.protocol.model.operation import Credentials
     from qunfs.registers.client import Unsettled
@@ -66,18 +66,18 @@ else:  # Hidden from type checkers, which would accept any misspelled name if th
         "Client": "api.client.Client",
         "Cluster": "cluster.Cluster",
         "Credentials": "protocol.model.operation.Credentials",
-        "MethodError": "own_types.object_type.MethodError",
-        "ObjectType": "own_types.object_type.ObjectType",
+        "MethodError": "api.own_types.object_type.MethodError",
+        "ObjectType": "api.own_types.object_type.ObjectType",
         "OperationRefused": "protocol.model.errors.OperationRefused",
         "OutcomeUnknown": "protocol.model.errors.OutcomeUnknown",
         "QunfsError": "protocol.model.errors.QunfsError",
-        "Registers": "driver.registers.Registers",
-        "State": "own_types.object_type.State",
+        "Registers": "client.driver.registers.Registers",
+        "State": "api.own_types.object_type.State",
         "Unsettled": "registers.client.Unsettled",
         "connect": "api.client.connect",
         "create_cluster": "cluster.create",
         "load_cluster": "cluster.load",
-        "open_registers": "driver.registers.open_registers",
+        "open_registers": "client.driver.registers.open_registers",
         "start_cluster": "api.clusters.start_cluster",
         "stop_cluster": "api.clusters.stop_cluster",
     }

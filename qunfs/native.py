@@ -41,7 +41,7 @@ _MODULES: Final = (
 _PACKAGES: Final = (
     "qunfs/protocol",
     "qunfs/objects",
-    "qunfs/delegation",
+    "qunfs/client/delegation",
     "qunfs/registers",
     "qunfs/bench/baselines/pbft/core",
 )

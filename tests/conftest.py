@@ -193,7 +193,7 @@ def _controlled_time(request: pytest.FixtureRequest) -> None:
     is_in_process = (mark := request.node.get_closest_marker("waiting_clock")) and all(mark.args)
     if not (simulated or (is_in_process and inspect.iscoroutinefunction(request.function))):
         return
-    from qunfs.vfs.inodes import Inodes
+    from qunfs.client.vfs.inodes import Inodes
 
     patch = request.getfixturevalue("monkeypatch")
     # pytest-trio uses a simulated clock only if the test itself names it, and not if one of its fixtures does.
@@ -207,18 +207,18 @@ def _controlled_time(request: pytest.FixtureRequest) -> None:
 @pytest.fixture
 def patient_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """Raise the timeouts of in-process clients, so they wait for a slow server.  For tests with no faulty server."""
-    from qunfs.blocks import request_queue
-    from qunfs.driver.base import ClientNetworkDriver
+    from qunfs.client.blocks import request_queue
+    from qunfs.client.driver.base import ClientNetworkDriver
     from tests.support.programs import PATIENCE_S
 
     for timeout in (
-        "blocks.client.SILENT_S",
-        "blocks.dispatcher._DIRECT_S",
-        "blocks.request_queue.SILENT_S",
-        "health.status_queries._STATUS_SECONDS",
-        "health.direct_queries.TIMEOUT_S",
-        "scan.histories._AFTER_QUORUM_S",
-        "upkeep.shortage.SILENT_S",
+        "client.blocks.client.SILENT_S",
+        "client.blocks.dispatcher._DIRECT_S",
+        "client.blocks.request_queue.SILENT_S",
+        "admin.health.status_queries._STATUS_SECONDS",
+        "admin.health.direct_queries.TIMEOUT_S",
+        "maintenance.scan.histories._AFTER_QUORUM_S",
+        "maintenance.upkeep.shortage.SILENT_S",
     ):
         monkeypatch.setattr(f"qunfs.{timeout}", PATIENCE_S)
     for kind in request_queue.PATIENCE_S:

@@ -59,7 +59,8 @@ def test_methods_make_the_same_of_any_argument_with_and_without(seed: str) -> No
 @needs_build
 def test_compiled_code_passes_the_tests(tmp_path: Path) -> None:
     """Less those of the log and the database under a store, which replace parts of them."""
-    suites = [f"tests/{name}" for name in ("protocol", "objects", "nfs", "server", "net", "driver", "delegation")]
+    packages = ("protocol", "objects", "nfs", "server", "net", "client/driver", "client/delegation")
+    suites = [f"tests/{name}" for name in packages]
     suites += ["--ignore=tests/protocol/adversaries"]
     suites += [f"--ignore=tests/server/{name}.py" for name in ("test_disk_rows", "test_journal", "test_lmdb_rows")]
     options = ["-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path / 'base'}"]

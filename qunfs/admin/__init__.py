@@ -7,5 +7,6 @@
 * ``compact.py`` and ``contents.py`` support maintenance of the replicas and the block servers.
 * ``inspect.py``, ``locks.py``, ``mounts.py`` and ``scan_reports.py`` report on objects, locks, mounts and scan results.
 
-:mod:`qunfs.health` decides whether a server can be spared.
+The subpackage ``health`` finds a cluster's problems, and decides whether a server can be spared.  ``metrics`` exports
+figures to Prometheus, and ``deploy`` generates units, manifests and alerts.
 """

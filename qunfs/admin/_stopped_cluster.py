@@ -1,6 +1,6 @@
 """Judge from this machine's files whether a stopped cluster could rebuild a server.
 
-This is the rule of :mod:`qunfs.health.stop_safety`.  A server whose data is out of sight counts as faulty.
+This is the rule of :mod:`qunfs.admin.health.stop_safety`.  A server whose data is out of sight counts as faulty.
 """
 
 import shlex
@@ -10,15 +10,15 @@ from enum import Enum
 from multiprocessing import get_context
 from typing import Final, NamedTuple
 
+from qunfs.admin.health import proofs
+from qunfs.admin.health.replicas import has_data
+from qunfs.admin.health.view import ClusterView
 from qunfs.admin.salvage import Origin, dated, origin_of
 from qunfs.base.formatting import named
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import is_loopback
-from qunfs.dump.version_choice import Disk
-from qunfs.health import proofs
-from qunfs.health.replicas import has_data
-from qunfs.health.view import ClusterView
 from qunfs.host.processes import log_directory
+from qunfs.maintenance.dump.version_choice import Disk
 from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.model.errors import DataLost, LocalError
 from qunfs.protocol.replica import startup

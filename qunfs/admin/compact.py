@@ -6,16 +6,16 @@ from typing import Any, Final
 
 import trio
 
+from qunfs.admin.health.replicas import cause_of
 from qunfs.base.formatting import named
-from qunfs.driver.client import QuClient
-from qunfs.fsck.expired_sessions import tidy
-from qunfs.fsck.removed_objects import end_removed
-from qunfs.health.replicas import cause_of
+from qunfs.client.driver.client import QuClient
+from qunfs.maintenance.fsck.expired_sessions import tidy
+from qunfs.maintenance.fsck.removed_objects import end_removed
+from qunfs.maintenance.scan.object_lists import list_namespace
+from qunfs.maintenance.scan.replica_status import HELD, ReplicaStatus
 from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.messages import Chore
 from qunfs.protocol.model.quorum import mask_of
-from qunfs.scan.object_lists import list_namespace
-from qunfs.scan.replica_status import HELD, ReplicaStatus
 
 BURIAL_PASSES: Final = 3
 """Maximum passes that turn removed objects into tombstones.

@@ -9,26 +9,26 @@ from typing import Final
 
 import trio
 
+from qunfs.admin.health import proofs
+from qunfs.admin.health.replicas import as_suspect, of_blocks
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import ways_out
-from qunfs.blocks.client import BlockClient
-from qunfs.blocks.encryption import ContentsCipher
+from qunfs.client.blocks.client import BlockClient
+from qunfs.client.blocks.encryption import ContentsCipher
+from qunfs.client.driver.client import QuClient
+from qunfs.client.driver.registers import Registers, open_registers
+from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.cluster import Cluster, fork_check
 from qunfs.cluster.credentials import superuser_of
-from qunfs.driver.client import QuClient
-from qunfs.driver.registers import Registers, open_registers
-from qunfs.driver.timeouts import move_on_if_stalled
-from qunfs.fsck.findings import Fault, Kind, Report
-from qunfs.health import proofs
-from qunfs.health.replicas import as_suspect, of_blocks
+from qunfs.maintenance.fsck.findings import Fault, Kind, Report
+from qunfs.maintenance.snapshots.catalog import Catalog
+from qunfs.maintenance.upkeep import _missing_blocks, garbage_collection, job_progress, job_records, notices, scrubbing
+from qunfs.maintenance.upkeep.inventory import BlockInventory
+from qunfs.maintenance.upkeep.mount_heartbeats import suspects_to_tell
+from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
+from qunfs.maintenance.upkeep.server_group import CONNECT_S, BlockServerGroup
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.evidence import Finding, Ground
-from qunfs.snapshots.catalog import Catalog
-from qunfs.upkeep import _missing_blocks, garbage_collection, job_progress, job_records, notices, scrubbing
-from qunfs.upkeep.inventory import BlockInventory
-from qunfs.upkeep.mount_heartbeats import suspects_to_tell
-from qunfs.upkeep.reference_scan import ReferenceScan
-from qunfs.upkeep.server_group import CONNECT_S, BlockServerGroup
 
 _BAR_WIDTH: Final = 24
 

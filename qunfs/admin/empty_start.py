@@ -2,7 +2,7 @@
 
 A replica protects itself: it waits until the others can rebuild it (:mod:`qunfs.protocol.replica.startup`).  This check
 lets commands fail at once instead, before they have created or set aside anything.  Unlike the check before stopping a
-server (:mod:`qunfs.health.stop_safety`), it must let a new cluster start.
+server (:mod:`qunfs.admin.health.stop_safety`), it must let a new cluster start.
 """
 
 import shlex
@@ -10,13 +10,13 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
+from qunfs.admin.health.direct_queries import status_of_others
+from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.base.formatting import named
 from qunfs.cluster import Cluster
-from qunfs.health.direct_queries import status_of_others
-from qunfs.health.replicas import ClusterStatus
+from qunfs.maintenance.scan.replica_status import StartupStage
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
-from qunfs.scan.replica_status import StartupStage
 
 BEGIN_SECONDS_MAX: Final = 5.0
 """Maximum time to wait for newly started replicas to hear from each other."""

@@ -6,12 +6,12 @@ from typing import NamedTuple
 
 import trio
 
+from qunfs.admin.health.replicas import cause_of
+from qunfs.admin.health.status_queries import ANSWER_SECONDS_MAX
 from qunfs.base.formatting import plain, ways_out
+from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Client
 from qunfs.cluster.credentials import credentials_of
-from qunfs.driver.client import QuClient
-from qunfs.health.replicas import cause_of
-from qunfs.health.status_queries import ANSWER_SECONDS_MAX
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.codes import NAME_MAX

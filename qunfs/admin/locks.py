@@ -6,14 +6,14 @@ from typing import Any, Final
 
 import trio
 
-from qunfs.locks.claims import Claim, ClaimClient
-from qunfs.locks.ranges import END, Kind
+from qunfs.client.locks.claims import Claim, ClaimClient
+from qunfs.client.locks.ranges import END, Kind
+from qunfs.maintenance.scan.stragglers import deadline_for_rest
+from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import COOKIE_VERIFIER, ftype3, nfsstat3
 from qunfs.objects.ids import is_directory
 from qunfs.protocol.model.errors import LocalError
-from qunfs.scan.stragglers import deadline_for_rest
-from qunfs.scan.walk import SUPERUSER
 
 ANSWER_S: Final = 3.0
 """Timeout for a mount or an NFS server to report exactly which locks it holds."""

@@ -9,13 +9,13 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
+from qunfs.admin.health import stop_safety
+from qunfs.admin.health.collect import collect_servers
+from qunfs.admin.health.replicas import ClusterStatus, forked, newest
+from qunfs.admin.health.status_queries import cluster_status
 from qunfs.admin.servers import running_here
 from qunfs.base.formatting import named
 from qunfs.cluster import Cluster, fork_check, load
-from qunfs.health import stop_safety
-from qunfs.health.collect import collect_servers
-from qunfs.health.replicas import ClusterStatus, forked, newest
-from qunfs.health.status_queries import cluster_status
 from qunfs.host import mounts, processes, reloading, systemd_units
 from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.errors import LocalError

@@ -1,7 +1,7 @@
 """Find this machine's mounts and their contents folders (local data directories), and report unsent updates.
 
 Nothing here sends a request to a mount, which might block.  ``umount`` and ``serve`` load this module at start-up, so
-functions import :mod:`qunfs.cluster` and :mod:`qunfs.vfs` only when they need them.
+functions import :mod:`qunfs.cluster` and :mod:`qunfs.client.vfs` only when they need them.
 """
 
 import os
@@ -94,7 +94,7 @@ def folder_named_at(mountpoint: Path) -> Path | None:
 
 def left_in(folder: Path) -> str | None:
     """Return a warning if the local data directory of an ended mount holds updates that were never sent."""
-    from qunfs.vfs.journal import NAME, JournalFile
+    from qunfs.client.vfs.journal import NAME, JournalFile
 
     if not os.path.isfile(folder / NAME):
         return None
@@ -109,7 +109,7 @@ def left_in(folder: Path) -> str | None:
 
 def unmount_warning(folder: Path) -> str | None:
     """Return a warning if the mount that has just ended left updates unsent, or if the replicas refused some."""
-    from qunfs.vfs.write_errors import take_refused
+    from qunfs.client.vfs.write_errors import take_refused
 
     left = left_in(folder)
     if count := take_refused(folder):
@@ -130,8 +130,8 @@ def unsent_updates(
 
 def hand_over(folder: Path, cluster: "Cluster") -> Path:
     """Assign a mount's data directory (contents folder) to a cluster, and return its real path.  Raises LocalError."""
-    from qunfs.vfs import store_ownership
-    from qunfs.vfs.content_store import ContentStore, FolderInUse
+    from qunfs.client.vfs import store_ownership
+    from qunfs.client.vfs.content_store import ContentStore, FolderInUse
 
     is_link, folder = folder.is_symlink(), followed(folder)
     if is_link:  # cp -a copies only the link to a folder on another disk.

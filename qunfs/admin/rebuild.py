@@ -11,23 +11,23 @@ from typing import Final
 import trio
 
 from qunfs.admin.empty_start import require_may_start_empty, require_redundancy
+from qunfs.admin.health import stop_safety
+from qunfs.admin.health.codes import VOTES
+from qunfs.admin.health.collect import collect_servers
+from qunfs.admin.health.replicas import progress
+from qunfs.admin.health.view import ClusterView
 from qunfs.admin.servers import start
 from qunfs.base.formatting import counted, named
-from qunfs.block_server.supervisor import require_running
+from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
-from qunfs.driver.client import QuClient
-from qunfs.health import stop_safety
-from qunfs.health.codes import VOTES
-from qunfs.health.collect import collect_servers
-from qunfs.health.replicas import progress
-from qunfs.health.view import ClusterView
 from qunfs.host import disks, processes, serve_options, systemd_units
+from qunfs.maintenance.scan.abandoned_records import AbandonedRecords
+from qunfs.maintenance.scan.lagging import refresh
+from qunfs.maintenance.scan.replica_status import ReplicaStatus
 from qunfs.protocol.model.errors import LocalError, StorageError
 from qunfs.protocol.model.messages import Recall, RecallReply
 from qunfs.protocol.model.quorum import QuorumSystem
-from qunfs.scan.abandoned_records import AbandonedRecords
-from qunfs.scan.lagging import refresh
-from qunfs.scan.replica_status import ReplicaStatus
+from qunfs.server.blocks.supervisor import require_running
 
 LOOK_S: Final = 0.3
 SILENT_S_MAX: Final = 30.0

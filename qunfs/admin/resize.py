@@ -18,37 +18,37 @@ from typing import Any, Final, NamedTuple
 import trio
 
 from qunfs.admin.contents import bar, carry_losses, post_losses
+from qunfs.admin.health import stop_safety
+from qunfs.admin.health.collect import collect_servers, new_servers
+from qunfs.admin.health.replicas import CLOSED, ClusterStatus, what_is_missing
 from qunfs.admin.membership_changes import reload_replicas
 from qunfs.admin.servers import running_here, start
 from qunfs.admin.session import OBJECTS_KEPT
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import named
 from qunfs.base.paths import is_mount_point, remove_unless_mounted, sync_directory
-from qunfs.blocks.client import BlockClient
-from qunfs.blocks.encryption import ContentsCipher
+from qunfs.client.blocks.client import BlockClient
+from qunfs.client.blocks.encryption import ContentsCipher
+from qunfs.client.driver.base import ClientNetworkDriver
+from qunfs.client.driver.client import QuClient
 from qunfs.cluster import FILE_NAME, Cluster, keys, load, resizing
 from qunfs.cluster.credentials import superuser_of
 from qunfs.cluster.replication_setup import any_key
-from qunfs.driver.base import ClientNetworkDriver
-from qunfs.driver.client import QuClient
-from qunfs.health import stop_safety
-from qunfs.health.collect import collect_servers, new_servers
-from qunfs.health.replicas import CLOSED, ClusterStatus, what_is_missing
 from qunfs.host import processes, systemd_units
-from qunfs.mirror.change_feed import SILENT_MAX_S
-from qunfs.mirror.copy_progress import CopyProgress
+from qunfs.maintenance.mirror.change_feed import SILENT_MAX_S
+from qunfs.maintenance.mirror.copy_progress import CopyProgress
+from qunfs.maintenance.resize.blocks import BlockMover
+from qunfs.maintenance.resize.objects import ObjectMover
+from qunfs.maintenance.snapshots.scrubbing import scrub_snapshots
+from qunfs.maintenance.upkeep.inventory import BlockInventory
+from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
+from qunfs.maintenance.upkeep.schedule import keeper_here
+from qunfs.maintenance.upkeep.scrubbing import ScrubResult
+from qunfs.maintenance.upkeep.server_group import CONNECT_S, BlockServerGroup, left_out_lines
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
-from qunfs.resize.blocks import BlockMover
-from qunfs.resize.objects import ObjectMover
-from qunfs.snapshots.scrubbing import scrub_snapshots
-from qunfs.upkeep.inventory import BlockInventory
-from qunfs.upkeep.reference_scan import ReferenceScan
-from qunfs.upkeep.schedule import keeper_here
-from qunfs.upkeep.scrubbing import ScrubResult
-from qunfs.upkeep.server_group import CONNECT_S, BlockServerGroup, left_out_lines
 
 _SEALING: Final = "sealing"
 """Marker file written before the old servers are sealed (closed to clients).  Once it exists, they may be."""

@@ -19,11 +19,13 @@ import msgpack
 import trio
 
 from qunfs.cluster import Cluster
-from qunfs.dump.copy import NamespaceCopy
-from qunfs.dump.salvage import Salvage, pieces_of
-from qunfs.dump.taking import write_copy
-from qunfs.dump.version_choice import Disk
-from qunfs.dump.writing import DumpStats
+from qunfs.maintenance.dump.copy import NamespaceCopy
+from qunfs.maintenance.dump.salvage import Salvage, pieces_of
+from qunfs.maintenance.dump.taking import write_copy
+from qunfs.maintenance.dump.version_choice import Disk
+from qunfs.maintenance.dump.writing import DumpStats
+from qunfs.maintenance.resize.objects import WITNESS
+from qunfs.maintenance.scan.namespace_database import printable
 from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.model.errors import DataLost, LocalError
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
@@ -33,8 +35,6 @@ from qunfs.protocol.replica.replica_rebuild import WHOLE
 from qunfs.protocol.store.interface import StoreView
 from qunfs.protocol.store.object_cache import Genesis
 from qunfs.protocol.store.versions import VersionStore
-from qunfs.resize.objects import WITNESS
-from qunfs.scan.namespace_database import printable
 from qunfs.server import store as stores
 from qunfs.server.journal import JOURNAL_BYTES
 from qunfs.server.read_only import InUse, open_read_only

@@ -13,24 +13,24 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from qunfs.admin.health.status_queries import ANSWER_SECONDS_MAX, with_client
 from qunfs.base._steps import Do, Step, note
 from qunfs.base.formatting import counted
 from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
+from qunfs.client.driver.client import QuClient
+from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.cluster import Cluster
 from qunfs.cluster.credentials import credentials_of
 from qunfs.cluster.model import FIRST_KEY
-from qunfs.driver.client import QuClient
-from qunfs.driver.timeouts import move_on_if_stalled
-from qunfs.health.status_queries import ANSWER_SECONDS_MAX, with_client
+from qunfs.maintenance.scan.data_loss import FileWithDataLoss
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import is_file
 from qunfs.objects.writer_notes import CUT_SHORT
 from qunfs.protocol.model.errors import QunfsError
-from qunfs.scan.data_loss import FileWithDataLoss
 
 if TYPE_CHECKING:
-    from qunfs.health.replicas import ClusterStatus
+    from qunfs.admin.health.replicas import ClusterStatus
 
 
 FILES_SHOWN: Final = 10

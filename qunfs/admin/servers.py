@@ -12,14 +12,14 @@ from pathlib import Path
 from typing import BinaryIO
 
 from qunfs.admin.empty_start import require_may_start_empty
+from qunfs.admin.health.replicas import has_data
+from qunfs.admin.metrics import address
 from qunfs.base.formatting import named
 from qunfs.base.paths import give_to_owner, is_root_visiting, open_log
 from qunfs.cluster import Cluster
-from qunfs.health.replicas import has_data
 from qunfs.host import disks, processes, systemd_units
-from qunfs.metrics import address
+from qunfs.maintenance.upkeep.schedule import keeper_here
 from qunfs.protocol.model.errors import LocalError
-from qunfs.upkeep.schedule import keeper_here
 
 log = logging.getLogger(__name__)
 

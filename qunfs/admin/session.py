@@ -9,12 +9,13 @@ from typing import Final, TypeVar
 
 import trio
 
+from qunfs.admin.health import proofs
 from qunfs.base._causes import WAITING
+from qunfs.client.driver.client import QuClient, open_client
 from qunfs.cluster import Cluster, fork_check
 from qunfs.cluster.credentials import credentials_of
-from qunfs.driver.client import QuClient, open_client
-from qunfs.health import proofs
 from qunfs.host.processes import replica_pid
+from qunfs.maintenance.scan.histories import PATIENCE_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects import REGISTRY
@@ -22,7 +23,6 @@ from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
 from qunfs.protocol.model.quorum import mask_of
-from qunfs.scan.histories import PATIENCE_S
 
 OBJECTS_KEPT: Final = 8_192
 """Number of objects in the client's cache, at about 3 KiB each.  It only has to hold what a scan has in flight."""

@@ -9,17 +9,17 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
+from qunfs.admin.health import stop_safety
+from qunfs.admin.health.codes import Problem
+from qunfs.admin.health.collect import collect_servers
+from qunfs.admin.health.direct_queries import keys_here, status_as
+from qunfs.admin.health.replicas import OTHER_RELEASE, ClusterStatus, is_upgrading, protocol_of
+from qunfs.admin.health.view import ClusterView
 from qunfs.admin.membership_changes import require_newest_of
 from qunfs.admin.servers import of_this_machine, running_here, start
 from qunfs.base.formatting import named, size
+from qunfs.client.driver.base import REDIAL_MAX_S
 from qunfs.cluster import Cluster
-from qunfs.driver.base import REDIAL_MAX_S
-from qunfs.health import stop_safety
-from qunfs.health.codes import Problem
-from qunfs.health.collect import collect_servers
-from qunfs.health.direct_queries import keys_here, status_as
-from qunfs.health.replicas import OTHER_RELEASE, ClusterStatus, is_upgrading, protocol_of
-from qunfs.health.view import ClusterView
 from qunfs.host import disks, processes, serve_options, systemd_units
 from qunfs.net.version_negotiation import RELEASE
 from qunfs.protocol.model.errors import LocalError

@@ -8,10 +8,12 @@ from typing import Final
 import trio
 
 from qunfs.admin.session import run_as
+from qunfs.client.driver.client import QuClient, no_quorum, open_client
+from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.cluster import Client, Cluster
 from qunfs.cluster.credentials import credentials_of
-from qunfs.driver.client import QuClient, no_quorum, open_client
-from qunfs.driver.timeouts import move_on_if_stalled
+from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.maintenance.upkeep.schedule import keeper_here
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
@@ -19,8 +21,6 @@ from qunfs.objects.codes import NAME_MAX
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError, QunfsError
 from qunfs.protocol.model.operation import Credentials
-from qunfs.scan.walk import SUPERUSER
-from qunfs.upkeep.schedule import keeper_here
 
 _WAIT_S: Final = 15.0
 _PATHS_WAIT_S: Final = 3.0

@@ -11,15 +11,15 @@ from weakref import WeakValueDictionary
 import trio
 
 from qunfs.api.clusters import as_cluster
+from qunfs.api.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome, register
+from qunfs.api.own_types.object_type import MethodError, UserDefinedMethod
+from qunfs.api.own_types.values import encoded, packed, unpacked
+from qunfs.client.driver.client import QuClient, open_client
 from qunfs.cluster import Cluster, fork_check
 from qunfs.cluster.credentials import credentials_of
-from qunfs.driver.client import QuClient, open_client
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
-from qunfs.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome, register
-from qunfs.own_types.ids import OWN_TYPE, id_of
-from qunfs.own_types.object_type import MethodError, UserDefinedMethod
-from qunfs.own_types.values import encoded, packed, unpacked
+from qunfs.objects.own_type_ids import OWN_TYPE, id_of
 from qunfs.protocol.model.errors import LocalError, OperationRefused, OutcomeUnknown, WrongType
 from qunfs.protocol.model.messages import Query, QueryItem, QueryReply
 from qunfs.protocol.model.operation import Call, Code, Operation, Registry

@@ -6,13 +6,13 @@ from contextlib import suppress
 from typing import Literal
 
 from qunfs.admin.servers import has_lost_data, of_this_machine, start, start_upkeep, stop_upkeep
-from qunfs.block_server.supervisor import require_running
+from qunfs.api.own_types.installed import install
+from qunfs.api.own_types.object_type import ObjectType
 from qunfs.cluster import Cluster, fork_check, load
 from qunfs.host import systemd_units
 from qunfs.net.version_negotiation import require_spoken
-from qunfs.own_types.installed import install
-from qunfs.own_types.object_type import ObjectType
 from qunfs.protocol.model.errors import LocalError
+from qunfs.server.blocks.supervisor import require_running
 
 log = logging.getLogger(__name__)
 

@@ -5,7 +5,7 @@
 * ``formatting.py``: formatting of counts, sizes, times and errors for messages.
 * ``system_errors.py``, ``exception_groups.py``: choosing which error to report, and suggesting a remedy.
 * ``_steps.py``: remedies as data.  ``_causes.py``: the phrases of messages that serve as codes.
-* ``garbage_collection.py``: tuning of Python's cyclic garbage collector.
+* ``garbage_collection.py``: tuning of Python's cyclic garbage collector.  ``malloc_tuning.py``: the same for malloc.
 * ``bounded_dict.py``: size-limited dictionaries.
 * ``release.py``: the version of qunfs.
 """

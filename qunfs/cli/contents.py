@@ -15,8 +15,8 @@ from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
+    from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
     from qunfs.nfs.service import MetadataService
-    from qunfs.upkeep.reference_scan import ReferenceScan
 
 EXIT_LEFT: Final = 4
 _GRACE_MAX_S: Final = 10**9 * 86400
@@ -166,8 +166,8 @@ def serve(directory: ClusterDirectory) -> None:
     Exit codes: 0 stopped on request, 1 could not start (one line says why), 2 wrong usage.
     """
     from qunfs.admin.contents import require_replicated
-    from qunfs.block_server.supervisor import serve_alone
     from qunfs.cluster import load
+    from qunfs.server.blocks.supervisor import serve_alone
 
     require_replicated(cluster := load(directory))
     serve_alone(cluster)
@@ -198,10 +198,10 @@ def push(
     Exit codes: 0 moved, 4 some files stay local, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.contents import impatient
-    from qunfs.blocks.encrypted_store import EncryptedStore
     from qunfs.cli import contents_reports as reports
     from qunfs.cli.contents_operations import run
-    from qunfs.upkeep import pushing
+    from qunfs.client.blocks.encrypted_store import EncryptedStore
+    from qunfs.maintenance.upkeep import pushing
 
     cluster, name = _load_replicated(directory, client, changes=not dry_run, may_be_confined=True)
     folder = contents or cluster.contents_directory(name)

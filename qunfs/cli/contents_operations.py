@@ -8,13 +8,13 @@ from qunfs.admin.contents import as_job, note_success, post_collected, post_scru
 from qunfs.admin.session import run_as
 from qunfs.cli.output import say
 from qunfs.cli.progress import finished, working
+from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
-from qunfs.driver.client import QuClient
+from qunfs.maintenance.snapshots.scrubbing import scrub_all
+from qunfs.maintenance.upkeep import scrubbing
+from qunfs.maintenance.upkeep.garbage_collection import GcResult, collect
+from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.nfs.service import MetadataService
-from qunfs.snapshots.scrubbing import scrub_all
-from qunfs.upkeep import scrubbing
-from qunfs.upkeep.garbage_collection import GcResult, collect
-from qunfs.upkeep.reference_scan import ReferenceScan
 
 _BAR_AFTER_S: Final = 2.0
 

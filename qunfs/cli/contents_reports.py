@@ -13,9 +13,9 @@ from qunfs.cli.text_layout import columns
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
-    from qunfs.upkeep.garbage_collection import GcResult
-    from qunfs.upkeep.pushing import PushResult
-    from qunfs.upkeep.scrubbing import ScrubResult
+    from qunfs.maintenance.upkeep.garbage_collection import GcResult
+    from qunfs.maintenance.upkeep.pushing import PushResult
+    from qunfs.maintenance.upkeep.scrubbing import ScrubResult
 
 
 def print_json(done: "GcResult | ScrubResult | PushResult", **more: object) -> None:

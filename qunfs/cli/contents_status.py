@@ -3,16 +3,16 @@
 import time
 from typing import Any
 
+from qunfs.admin.health.collect import collect
+from qunfs.admin.health.problems import date
+from qunfs.admin.health.replicas import Suspect, cause_of, hearsay
+from qunfs.admin.health.view import ClusterView
 from qunfs.base._steps import Do, Step, note
 from qunfs.base.formatting import counted, size
-from qunfs.blocks.placing import copies
 from qunfs.cli.text_layout import columns, tell
 from qunfs.cluster import Client, Cluster
-from qunfs.health.collect import collect
-from qunfs.health.problems import date
-from qunfs.health.replicas import Suspect, cause_of, hearsay
-from qunfs.health.view import ClusterView
-from qunfs.upkeep.notices import Notice
+from qunfs.maintenance.upkeep.notices import Notice
+from qunfs.net.blocks.placing import copies
 
 
 class ContentsStatus:

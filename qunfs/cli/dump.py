@@ -18,8 +18,8 @@ from qunfs.cli.output import say
 from qunfs.cli.progress import finished, working
 
 if TYPE_CHECKING:
-    from qunfs.driver.client import QuClient
-    from qunfs.dump.writing import DumpStats
+    from qunfs.client.driver.client import QuClient
+    from qunfs.maintenance.dump.writing import DumpStats
     from qunfs.nfs.service import MetadataService
 
 EXIT_FAILED: Final = 1
@@ -83,8 +83,8 @@ def dump(
         with _output(file) as out:
 
             async def work(core: "QuClient", _: "MetadataService") -> "DumpStats":
-                from qunfs.dump.taking import Dump
-                from qunfs.scan.object_lists import may_have_own_objects
+                from qunfs.maintenance.dump.taking import Dump
+                from qunfs.maintenance.scan.object_lists import may_have_own_objects
 
                 if await may_have_own_objects(core, cluster.quorums):
                     say("warning: a dump leaves out the objects of your own types")

@@ -32,10 +32,10 @@ def enable(
     """
     from qunfs.admin.membership_changes import require_newest
     from qunfs.admin.servers import start_upkeep
-    from qunfs.block_server.supervisor import require_running
     from qunfs.cli.config_changes import take_over, tell_others
     from qunfs.cluster import config_updates
     from qunfs.host import mounts
+    from qunfs.server.blocks.supervisor import require_running
 
     require_newest(directory)
     cluster = config_updates.enable_contents(directory, key)

@@ -1,9 +1,10 @@
 """The wire and storage format versions that ``qunfs --version`` prints.  See docs/reference/formats.md."""
 
-from qunfs.block_server import folder as blocks
-from qunfs.blocks import tree
+from qunfs.client.blocks import tree
+from qunfs.client.vfs import journal as mount_journal
 from qunfs.cluster import file as cluster_file
-from qunfs.dump import lines as dump
+from qunfs.maintenance.dump import lines as dump
+from qunfs.maintenance.snapshots import catalog
 from qunfs.net import handshake
 from qunfs.nfsd.locks import monitor_list
 from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
@@ -11,8 +12,7 @@ from qunfs.protocol.store import versions
 from qunfs.registers import table as registers
 from qunfs.server import _checksums
 from qunfs.server import journal as replica_log
-from qunfs.snapshots import catalog
-from qunfs.vfs import journal as mount_journal
+from qunfs.server.blocks import folder as blocks
 
 
 def formats() -> dict[str, str]:

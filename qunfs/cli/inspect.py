@@ -35,12 +35,12 @@ def inspect(
 
     Exit codes: 0 shown, 1 not found or no replica answers (one line says why), 2 wrong usage.
     """
+    from qunfs.admin.health.status_queries import with_client
     from qunfs.admin.inspect import look_at
     from qunfs.admin.mounts import cluster_of, mount_of
     from qunfs.cli.cluster_directory import refuse_mount
     from qunfs.cli.inspect_view import describe, lines
     from qunfs.cluster import load
-    from qunfs.health.status_queries import with_client
 
     target: int | bytes
     if what is None:

@@ -12,7 +12,7 @@ from qunfs.cli.output import say
 from qunfs.cli.progress import finished, working
 
 if TYPE_CHECKING:
-    from qunfs.driver.client import QuClient
+    from qunfs.client.driver.client import QuClient
     from qunfs.nfs.service import MetadataService
 
 EXIT_FAILED: Final = 1
@@ -42,7 +42,7 @@ def load(
     from qunfs.admin.session import run_as
     from qunfs.cluster import load as load_cluster
     from qunfs.cluster.credentials import superuser_of
-    from qunfs.dump.loading import Load, lines_of, verify
+    from qunfs.maintenance.dump.loading import Load, lines_of, verify
 
     with working(EXIT_FAILED) as on_progress:
         cluster = load_cluster(directory)

@@ -35,10 +35,10 @@ def locks(
     """
     from qunfs.admin.locks import LockAdmin
     from qunfs.admin.session import run_as
+    from qunfs.client.driver.client import QuClient
+    from qunfs.client.locks.claims import ClaimClient
     from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
-    from qunfs.driver.client import QuClient
-    from qunfs.locks.claims import ClaimClient
     from qunfs.nfs.service import MetadataService
 
     cluster = load(directory)

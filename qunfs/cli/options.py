@@ -118,7 +118,7 @@ def finite(seconds: float) -> float:
 
 def _metrics_address(text: str | None) -> str | None:
     if text is not None:
-        from qunfs.metrics.address import parse
+        from qunfs.admin.metrics.address import parse
 
         try:
             parse(text)

@@ -16,6 +16,8 @@ from qunfs.cli.output import typed_paths
 if TYPE_CHECKING:
     from typer._click import Command, Context, HelpFormatter
 
+_HOMES: Final = {"bench": "qunfs.bench.commands", "demo": "qunfs.bench.demo.command"}
+"""The modules of the commands that are not in this package."""
 GROUPS: Final = ("client", "server", "contents", "snapshot", "bench")
 """The commands that have subcommands.  Each one's module defines them in a Typer named ``app``."""
 _TASKS: Final = {
@@ -30,7 +32,7 @@ _TASKS: Final = {
 }
 """The headings of ``qunfs --help``, and the commands under each."""
 COMMANDS: Final = tuple(name for names in _TASKS.values() for name in names)
-"""All top-level commands.  Each is a module here that defines a function of the same name, unless it is in GROUPS."""
+"""All top-level commands.  Each has a module that defines a function of the same name, unless it is in GROUPS."""
 _SYNONYMS: Final = {
     "start": "up",
     "stop": "down",
@@ -122,7 +124,7 @@ def program(words: Sequence[str]) -> typer.Typer:
     )
     app.callback()(top)
     for name in words[:1] if words[:1] and words[0] in COMMANDS else COMMANDS:
-        module = import_module(f"qunfs.cli.{name}")
+        module = import_module(_HOMES.get(name, f"qunfs.cli.{name}"))
         if name in GROUPS:
             app.add_typer(module.app, name=name, cls=_HelpByTaskGroup)
         else:

@@ -9,18 +9,18 @@ import time
 from dataclasses import replace
 from typing import Final
 
+from qunfs.admin.health.advice import _possible_steps
+from qunfs.admin.health.codes import Code, Problem, _about
+from qunfs.admin.health.problems import problems
+from qunfs.admin.health.replicas import _REFUSED, _TIMED_OUT, OTHER_RELEASE, REMEDIES, cause_of, newest, what_is_missing
+from qunfs.admin.health.view import ClusterView
 from qunfs.admin.servers import upkeep_pid
 from qunfs.admin.upgrade import RunningReleases, next_step
 from qunfs.base._steps import OR, Do, Step, Steps, actions_of, note
-from qunfs.block_server.supervisor import block_pid
-from qunfs.blocks.messages import Status
-from qunfs.health.advice import _possible_steps
-from qunfs.health.codes import Code, Problem, _about
-from qunfs.health.problems import problems
-from qunfs.health.replicas import _REFUSED, _TIMED_OUT, OTHER_RELEASE, REMEDIES, cause_of, newest, what_is_missing
-from qunfs.health.view import ClusterView
 from qunfs.host import processes, systemd_units, thread_status
+from qunfs.net.blocks.messages import Status
 from qunfs.net.version_negotiation import RELEASE
+from qunfs.server.blocks.supervisor import block_pid
 
 _FOLLOWS_FROM: Final = {
     Code.BLOCKS_UNWRITABLE: {Code.BLOCK_SERVER_DOWN, Code.BLOCK_DISK_FULL},

@@ -4,11 +4,11 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from qunfs.admin.health.codes import Problem
+from qunfs.admin.health.replicas import ClusterStatus, Suspect, what_is_missing
 from qunfs.base.formatting import counted, named, size
 from qunfs.cli.text_layout import wrapped
-from qunfs.health.codes import Problem
-from qunfs.health.replicas import ClusterStatus, Suspect, what_is_missing
-from qunfs.scan.replica_status import HELD
+from qunfs.maintenance.scan.replica_status import HELD
 
 FIGURES: Final = {
     "updates": ("method", "answered"),

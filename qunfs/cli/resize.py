@@ -16,9 +16,9 @@ from qunfs.cli.output import ProgressLine, say
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
+    from qunfs.admin.health.replicas import ClusterStatus
     from qunfs.admin.resize import ResizeRun
     from qunfs.cluster import Cluster
-    from qunfs.health.replicas import ClusterStatus
     from qunfs.protocol.model.quorum import QuorumSystem
 
 EXIT_WAITING: Final = 3
@@ -149,7 +149,7 @@ def _matches(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) 
 
 def _require_same(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> None:
     """Raise LocalError if the options request something other than the resize that is in progress."""
-    from qunfs.health.view import level_of
+    from qunfs.admin.health.view import level_of
 
     if not _matches(new := cluster.sets()[-1], quorums, addresses):
         raise LocalError(f"another resize is under way, to {level_of(new)}; give no options to finish it, or --cancel")
@@ -157,8 +157,8 @@ def _require_same(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addres
 
 def _report_no_resize(cluster: "Cluster") -> None:
     """Report that no resize is needed, and remove the temporary keys of one that was killed just before it exited."""
+    from qunfs.admin.health.view import level_of
     from qunfs.cluster import FILE_NAME, config_updates
-    from qunfs.health.view import level_of
 
     with config_updates.locked(cluster.directory) as now:
         if now.resize is None and (now.resize_directory / "seal").is_dir():
@@ -170,13 +170,13 @@ def _report_no_resize(cluster: "Cluster") -> None:
 
 def _checked_status(cluster: "Cluster", client: str | None, drop_registers: bool) -> "ClusterStatus":
     """Return the cluster's status.  Raise LocalError if a precondition for starting a resize is not met."""
+    from qunfs.admin.health.replicas import what_is_missing
+    from qunfs.admin.health.status_queries import cluster_status
     from qunfs.admin.membership_changes import require_newest_of
     from qunfs.admin.resize import require_no_registers
     from qunfs.base.formatting import ways_out
     from qunfs.cluster.credentials import superuser_of
     from qunfs.cluster.replication_setup import any_key
-    from qunfs.health.replicas import what_is_missing
-    from qunfs.health.status_queries import cluster_status
 
     if cluster.replicates_contents:
         any_key(cluster)
@@ -194,10 +194,10 @@ def _print_plan(cluster: "Cluster", quorums: "QuorumSystem", status: "ClusterSta
     """Print the planned change, and return the estimated bytes that all new servers need in total."""
     from statistics import median_low
 
+    from qunfs.admin.health.collect import block_servers
+    from qunfs.admin.health.view import level_of
     from qunfs.base.formatting import counted
-    from qunfs.blocks.placing import copies
-    from qunfs.health.collect import block_servers
-    from qunfs.health.view import level_of
+    from qunfs.net.blocks.placing import copies
 
     def median_count(name: str) -> int:
         return int(median_low(one.count(name) for one in status.replicas.values()))
@@ -261,8 +261,8 @@ def _run(run: "ResizeRun", cluster: "Cluster", line: ProgressLine) -> "Cluster":
 
 def _report_end(before: "Cluster", ended: "Cluster", run: "ResizeRun") -> None:
     """Print the result of a finished or cancelled resize and the next steps, and restart new servers under systemd."""
+    from qunfs.admin.health.view import level_of
     from qunfs.cluster import FILE_NAME
-    from qunfs.health.view import level_of
     from qunfs.host import systemd_units
 
     old, new = before.sets()

@@ -82,7 +82,7 @@ def take(
     from qunfs.cli import snapshot_operations as work
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cluster import load
-    from qunfs.snapshots.catalog import check_label
+    from qunfs.maintenance.snapshots.catalog import check_label
 
     _parsed(check_label, label, "--label")
     keep_s, cluster = _parsed(parse_period, keep, "--keep"), load(directory)
@@ -151,7 +151,7 @@ def diff(
     from qunfs.admin.contents import snapshot_client
     from qunfs.cli import snapshot_operations as work
     from qunfs.cluster import load
-    from qunfs.snapshots.tree_diff import parse_path
+    from qunfs.maintenance.snapshots.tree_diff import parse_path
 
     if path is None:
         name, path = ("latest", name) if name.startswith("/") else (name, "/")
@@ -196,7 +196,7 @@ def restore(
     from qunfs.cli import snapshot_operations as work
     from qunfs.cli import snapshot_reports as reports
     from qunfs.cluster import load
-    from qunfs.snapshots.tree_diff import parse_path
+    from qunfs.maintenance.snapshots.tree_diff import parse_path
 
     if path is None and before is None:
         raise typer.BadParameter("give a snapshot and a path, such as: latest /home/ann (or / for everything)")

@@ -15,25 +15,25 @@ from qunfs.cli import snapshot_reports as reports
 from qunfs.cli.contents_reports import naming_once
 from qunfs.cli.output import say
 from qunfs.cli.progress import finished, working
+from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
-from qunfs.driver.client import QuClient
-from qunfs.dump.taking import write_copy
-from qunfs.dump.writing import DumpStats
+from qunfs.maintenance.dump.taking import write_copy
+from qunfs.maintenance.dump.writing import DumpStats
+from qunfs.maintenance.snapshots import retention, schedule
+from qunfs.maintenance.snapshots.catalog import Catalog, Snapshot
+from qunfs.maintenance.snapshots.exact_restore import ExactRestore
+from qunfs.maintenance.snapshots.restoring import PinCheck, Plan, Restore, RestoreResult
+from qunfs.maintenance.snapshots.taking import SnapshotCreator, SnapshotResult
+from qunfs.maintenance.snapshots.tree_diff import FROM_THE_ROOT, Path, SubtreeCopy, changes, follow, path_text
+from qunfs.maintenance.snapshots.user_paths import locate, mounted_directories
+from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
+from qunfs.maintenance.upkeep.server_group import left_out_lines
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import QueryUpdate
-from qunfs.snapshots import retention, schedule
-from qunfs.snapshots.catalog import Catalog, Snapshot
-from qunfs.snapshots.exact_restore import ExactRestore
-from qunfs.snapshots.restoring import PinCheck, Plan, Restore, RestoreResult
-from qunfs.snapshots.taking import SnapshotCreator, SnapshotResult
-from qunfs.snapshots.tree_diff import FROM_THE_ROOT, Path, SubtreeCopy, changes, follow, path_text
-from qunfs.snapshots.user_paths import locate, mounted_directories
-from qunfs.upkeep.reference_scan import ReferenceScan
-from qunfs.upkeep.server_group import left_out_lines
 
 T = TypeVar("T")
 Show = Callable[[str], None]

@@ -15,11 +15,11 @@ from qunfs.cli.output import as_typed, say, say_verbatim
 from qunfs.cli.text_layout import columns, tell
 from qunfs.cluster import Cluster
 from qunfs.cluster.times import time_text
-from qunfs.snapshots.catalog import Snapshot
-from qunfs.snapshots.restoring import DIFFERS, Plan, RestoreResult
-from qunfs.snapshots.taking import WHY_INCONSISTENT, SnapshotResult
-from qunfs.snapshots.tree_diff import Change
-from qunfs.upkeep.server_group import left_out_lines
+from qunfs.maintenance.snapshots.catalog import Snapshot
+from qunfs.maintenance.snapshots.restoring import DIFFERS, Plan, RestoreResult
+from qunfs.maintenance.snapshots.taking import WHY_INCONSISTENT, SnapshotResult
+from qunfs.maintenance.snapshots.tree_diff import Change
+from qunfs.maintenance.upkeep.server_group import left_out_lines
 
 _SIGNS: Final = {"added": "+", "removed": "-", "changed": "M"}
 _LATE_NS: Final = 600 * 10**9

@@ -10,6 +10,23 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.admin import scan_reports
+from qunfs.admin.health.advice import advised, failing_to_start
+from qunfs.admin.health.codes import Code, Problem
+from qunfs.admin.health.collect import collect
+from qunfs.admin.health.problems import Health, verdict
+from qunfs.admin.health.replicas import (
+    NOT_RUNNING,
+    ClusterStatus,
+    Row,
+    Suspect,
+    broken_links,
+    newest,
+    older,
+    suspects,
+    what_is_missing,
+)
+from qunfs.admin.health.stop_safety import faults_left
+from qunfs.admin.health.view import ClusterView, ResizeStage
 from qunfs.admin.mounts import unsent_updates
 from qunfs.admin.scan_reports import _littering_lines, litter_objects, littering
 from qunfs.admin.upgrade import RunningReleases
@@ -30,23 +47,6 @@ from qunfs.cli.replica_view import (
 )
 from qunfs.cli.text_layout import columns, tell, tell_whole
 from qunfs.cluster import Cluster, load
-from qunfs.health.advice import advised, failing_to_start
-from qunfs.health.codes import Code, Problem
-from qunfs.health.collect import collect
-from qunfs.health.problems import Health, verdict
-from qunfs.health.replicas import (
-    NOT_RUNNING,
-    ClusterStatus,
-    Row,
-    Suspect,
-    broken_links,
-    newest,
-    older,
-    suspects,
-    what_is_missing,
-)
-from qunfs.health.stop_safety import faults_left
-from qunfs.health.view import ClusterView, ResizeStage
 from qunfs.host import mounts
 from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.evidence import Ground

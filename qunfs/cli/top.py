@@ -32,7 +32,7 @@ def top(
     Exit codes: 0 ended, 1 could not query the cluster (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs import cluster
+    from qunfs.admin.health.status_queries import with_client
     from qunfs.cli.top_view import watch
-    from qunfs.health.status_queries import with_client
 
     with_client(cluster.load(directory), client, lambda core: watch(core, delay, iterations))

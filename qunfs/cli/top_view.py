@@ -17,17 +17,17 @@ from rich.console import Console
 from rich.control import Control
 from rich.text import Text
 
+from qunfs.admin.health.collect import collect
+from qunfs.admin.health.replicas import ClusterStatus
+from qunfs.admin.health.status_queries import status_through
+from qunfs.admin.health.view import ClusterView
 from qunfs.cli.remedies import causes
 from qunfs.cli.replica_view import FIGURES, _problem_lines, headline
 from qunfs.cli.text_layout import columns, wrapped
+from qunfs.client.driver.client import QuClient
 from qunfs.daemons.client_process import RECORD_SECONDS
-from qunfs.driver.client import QuClient
-from qunfs.health.collect import collect
-from qunfs.health.replicas import ClusterStatus
-from qunfs.health.status_queries import status_through
-from qunfs.health.view import ClusterView
 from qunfs.host import mounts
-from qunfs.scan.replica_status import ReplicaStatus
+from qunfs.maintenance.scan.replica_status import ReplicaStatus
 
 _COLLECT_EVERY_S: Final = 15.0
 """Interval between full health checks, which also poll the block servers and the records of gc and scrub.

@@ -54,9 +54,9 @@ def upgrade(
 
     Exit codes: 0 shown or done, 1 not done (one line says why), 2 wrong usage.
     """
+    from qunfs.admin.health.stop_safety import Action
     from qunfs.admin.upgrade import RollingRestart
     from qunfs.cluster import fork_check, load
-    from qunfs.health.stop_safety import Action
 
     if restart + wait + finish + as_json > 1:
         raise typer.BadParameter("give only one of --restart, --wait, --finish and --json")
@@ -85,10 +85,10 @@ def upgrade(
 
 
 def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
+    from qunfs.admin.health import stop_safety
+    from qunfs.admin.health.collect import collect_servers
     from qunfs.admin.upgrade import RunningReleases, describe_conversion, next_step
     from qunfs.cli.text_layout import columns, tell, tell_whole
-    from qunfs.health import stop_safety
-    from qunfs.health.collect import collect_servers
     from qunfs.net.version_negotiation import RELEASE
     from qunfs.protocol.model.protocol_numbers import PROTOCOL
 

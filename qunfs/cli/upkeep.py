@@ -22,7 +22,7 @@ def upkeep(directory: ClusterDirectory, client: ClientName = None, metrics: Metr
     from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
     from qunfs.daemons.upkeep_process import keep
-    from qunfs.upkeep.schedule import keeper_here
+    from qunfs.maintenance.upkeep.schedule import keeper_here
 
     cluster = load(directory)
     name = superuser_of(cluster, client or keeper_here(cluster), changes=True).name

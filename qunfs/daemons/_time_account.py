@@ -15,9 +15,9 @@ from typing import Any, Final
 
 import trio
 
-from qunfs.blocks.client import BlockClient
-from qunfs.driver.client import QuClient
-from qunfs.driver.observing import CompletedOperation
+from qunfs.client.blocks.client import BlockClient
+from qunfs.client.driver.client import QuClient
+from qunfs.client.driver.observing import CompletedOperation
 from qunfs.fuse_client.binding.handlers import current
 from qunfs.host.proc_files import read_proc
 

@@ -17,7 +17,7 @@ from typing import cast
 import trio
 
 from qunfs.admin.mounts import benchmark_address
-from qunfs.blocks.encryption import ContentsCipher
+from qunfs.client.blocks.encryption import ContentsCipher
 from qunfs.fuse_client.binding.handlers import failures
 from qunfs.host.mounts import REFUSED
 from qunfs.net.unix_sockets import is_trusted

@@ -4,12 +4,12 @@ import contextlib
 from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import NamedTuple
 
-from qunfs.blocks.cache import DISK_BYTES
-from qunfs.blocks.client import BlockClient
-from qunfs.blocks.encryption import ContentsCipher
-from qunfs.blocks.messages import Overdraft
+from qunfs.client.blocks.cache import DISK_BYTES
+from qunfs.client.blocks.client import BlockClient
+from qunfs.client.blocks.encryption import ContentsCipher
+from qunfs.client.vfs.replication import BlockAccess
 from qunfs.cluster import Cluster
-from qunfs.vfs.replication import BlockAccess
+from qunfs.net.blocks.messages import Overdraft
 
 
 class _OverQuotaBlockClient(NamedTuple):
@@ -30,7 +30,7 @@ class _OverQuotaBlockClient(NamedTuple):
 async def block_access(
     cluster: Cluster, client: str, cache_bytes: int = DISK_BYTES
 ) -> AsyncIterator[tuple[BlockClient | None, BlockAccess | None]]:
-    """Yield a running block client and its wrapper for :mod:`qunfs.vfs`, or (None, None) if data is not replicated.
+    """Yield a running block client and its wrapper for the file layer, or (None, None) if data is not replicated.
 
     Both stay usable until the ``with`` block exits, even if it is cancelled.  Raises LocalError.
     """

@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from qunfs.admin.health import proofs
+from qunfs.admin.health.replicas import as_suspect, of_blocks
 from qunfs.admin.session import cancel_on_signal, read_root
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import in_words
@@ -22,21 +24,19 @@ from qunfs.cluster import FILE_NAME, Cluster, fork_check, load
 from qunfs.cluster.credentials import missing_volume
 from qunfs.daemons.config_versions import ConfigVersionTracker
 from qunfs.daemons.mount_reports import FAILED, WAITING
-from qunfs.health import proofs
-from qunfs.health.replicas import as_suspect, of_blocks
 from qunfs.host import directory_tracking, mounts
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.throttle import QUIET_SECONDS, Throttle
+from qunfs.maintenance.upkeep.schedule import minute_or
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.protocol.model.evidence import Finding, Ground
 from qunfs.protocol.model.operation import Credentials
-from qunfs.upkeep.schedule import minute_or
 
 if TYPE_CHECKING:
-    from qunfs.blocks.client import BlockClient
-    from qunfs.driver.client import QuClient
+    from qunfs.client.blocks.client import BlockClient
+    from qunfs.client.driver.client import QuClient
 
 RECORD_SECONDS: Final = 1.0
 """Interval between updates of the record that ``qunfs status`` reads, and so its delay in showing stalls."""
@@ -100,7 +100,7 @@ async def keep_record(
     """
     latest, page = own(), None
     if metrics is not None:
-        from qunfs.metrics.client import ClientMetrics
+        from qunfs.admin.metrics.client import ClientMetrics
 
         page = ClientMetrics(core, latest, metrics)
 
@@ -112,7 +112,7 @@ async def keep_record(
 
     async with trio.open_nursery() as nursery:
         if blocks is not None:
-            from qunfs.upkeep.mount_heartbeats import publish
+            from qunfs.maintenance.upkeep.mount_heartbeats import publish
 
             nursery.start_soon(publish, lambda: core.cluster, lambda: latest)
         try:
@@ -201,7 +201,7 @@ async def keep_folder_clean(core: "QuClient", folder: Path) -> None:
     """
     with suppress(FileNotFoundError), pinned(folder) as held:  # The folder may have been moved just now.
         await trio.sleep(minute_or(core.cluster.times.gc_every_s))
-        from qunfs.upkeep.local_garbage import keep_clean
+        from qunfs.maintenance.upkeep.local_garbage import keep_clean
 
         await keep_clean(core, held)
 

@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from qunfs.admin.health.replicas import ClusterStatus, newest
+from qunfs.admin.health.status_queries import answers_of
 from qunfs.cluster import FILE_NAME
-from qunfs.health.replicas import ClusterStatus, newest
-from qunfs.health.status_queries import answers_of
 from qunfs.protocol.model.evidence import Finding, Ground
 
 if TYPE_CHECKING:
-    from qunfs.driver.client import QuClient
+    from qunfs.client.driver.client import QuClient
 
 LOOK_EVERY_S: Final = 60.0
 """Interval between status queries to the replicas, which cost a few hundred bytes each."""

@@ -97,7 +97,7 @@ def _unknown(name: str, known: Sequence[str]) -> LocalError:
 
 def _value_of(name: str, value: str | None) -> float | bool:
     if name == "metrics":
-        from qunfs.metrics.address import parse
+        from qunfs.admin.metrics.address import parse
 
         return bool(parse(value or ""))
     if name == "snapshot":

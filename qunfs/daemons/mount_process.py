@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from qunfs.admin.health.status_queries import correct_clock
 from qunfs.admin.mounts import source_naming
 from qunfs.base import garbage_collection
 from qunfs.daemons.client_process import (
@@ -26,7 +27,6 @@ from qunfs.daemons.client_process import (
 from qunfs.daemons.mount_options import KERNEL_FLAGS, TIMEO, TIMEOUT_SECONDS_MAX, WRITEBACK, typed_options
 from qunfs.daemons.mount_reports import ANY_PATH, NOTE, READY, MountProgressReporter
 from qunfs.daemons.mount_request import MountRequest
-from qunfs.health.status_queries import correct_clock
 from qunfs.host import mounts
 from qunfs.host.mounts import REFUSED
 from qunfs.host.throttle import Throttle
@@ -34,8 +34,8 @@ from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
-    from qunfs.blocks.client import BlockClient
-    from qunfs.driver.client import QuClient
+    from qunfs.client.blocks.client import BlockClient
+    from qunfs.client.driver.client import QuClient
     from qunfs.fuse_client.mount import MountOptions
 
 log = logging.getLogger("qunfs.mount")
@@ -66,7 +66,7 @@ def serve_here(request: MountRequest, announce: Announce) -> None:
 
 
 def _fuse_options(request: MountRequest) -> "MountOptions":
-    from qunfs.delegation.caching_client import Mode
+    from qunfs.client.delegation.caching_client import Mode
     from qunfs.fuse_client.mount import MountOptions
 
     typed, usual = typed_options(request.options), MountOptions()
@@ -89,10 +89,10 @@ def _fuse_options(request: MountRequest) -> "MountOptions":
 async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) -> bool:
     """Serve the live file system, and return False if a signal arrived before it was mounted."""
     import qunfs.fuse_client.mount
+    from qunfs.client.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
     from qunfs.daemons.benchmark_runs import serve_benchmarks
     from qunfs.daemons.block_access import block_access
     from qunfs.daemons.trace_source import serve_tracers
-    from qunfs.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
     from qunfs.fuse_client.binding import request_loop
     from qunfs.fuse_client.binding.handlers import current
     from qunfs.objects import REGISTRY
@@ -191,7 +191,7 @@ async def _serve_snapshot(request: MountRequest, announce: Announce, throttle: T
 
 
 def _cache_bytes(request: MountRequest) -> int:
-    from qunfs.blocks.cache import DISK_BYTES
+    from qunfs.client.blocks.cache import DISK_BYTES
 
     cache_mb = typed_options(request.options).get("cache_mb")
     return DISK_BYTES if cache_mb is None else int(cache_mb) << 20

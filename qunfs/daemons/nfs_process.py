@@ -19,8 +19,17 @@ from typing import Final
 import trio
 from blake3 import blake3
 
+from qunfs.admin.health.status_queries import correct_clock
 from qunfs.base import garbage_collection
-from qunfs.blocks.client import BlockClient
+from qunfs.client.blocks.client import BlockClient
+from qunfs.client.delegation.caching_client import Mode
+from qunfs.client.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
+from qunfs.client.vfs.content_store import ContentStore, FolderInUse
+from qunfs.client.vfs.errors import StatusError
+from qunfs.client.vfs.replication import replicating
+from qunfs.client.vfs.root_hashes import outbox_of
+from qunfs.client.vfs.store_ownership import open_folder
+from qunfs.client.vfs.write_back import writing_back
 from qunfs.cluster import Cluster
 from qunfs.cluster.credentials import credentials_of
 from qunfs.daemons.block_access import block_access
@@ -34,9 +43,6 @@ from qunfs.daemons.client_process import (
 )
 from qunfs.daemons.mount_reports import MountProgressReporter
 from qunfs.daemons.snapshot_access import OpenedSnapshot, open_snapshot
-from qunfs.delegation.caching_client import Mode
-from qunfs.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
-from qunfs.health.status_queries import correct_clock
 from qunfs.host import mounts
 from qunfs.host.mounts import REFUSED
 from qunfs.host.processes import raise_descriptor_limit
@@ -58,12 +64,6 @@ from qunfs.nfsd.server import NfsServer, listen
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.content_store import ContentStore, FolderInUse
-from qunfs.vfs.errors import StatusError
-from qunfs.vfs.replication import replicating
-from qunfs.vfs.root_hashes import outbox_of
-from qunfs.vfs.store_ownership import open_folder
-from qunfs.vfs.write_back import writing_back
 
 log = logging.getLogger("qunfs.nfs")
 

@@ -10,10 +10,10 @@ import sys
 from qunfs.base._causes import BLOCK_SERVER_STOPS
 from qunfs.base.formatting import in_words
 from qunfs.base.system_errors import is_expected
-from qunfs.block_server import process, supervisor
 from qunfs.cluster import fork_check, load
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.task_dump import dump_on_signal
+from qunfs.server.blocks import process, supervisor
 
 
 def main(directory: str, server: str, durability: str, parent: str, asked: str = "") -> int | str:

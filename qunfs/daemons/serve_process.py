@@ -14,9 +14,9 @@ from qunfs.host import systemd_notify
 from qunfs.host.log_file import log_to_standard_error
 
 if TYPE_CHECKING:
-    from qunfs.block_server.supervisor import Supervisor
+    from qunfs.admin.metrics.replica import ReplicaMetrics
     from qunfs.cluster import Cluster
-    from qunfs.metrics.replica import ReplicaMetrics
+    from qunfs.server.blocks.supervisor import Supervisor
     from qunfs.server.service import Service
 
 _POLL_S: Final = 0.1
@@ -64,7 +64,7 @@ class _BlockServerLauncher:
 
     def follow(self, cluster: "Cluster") -> None:
         if cluster.replicates_contents and self._supervisor is None:
-            from qunfs.block_server.supervisor import Supervisor
+            from qunfs.server.blocks.supervisor import Supervisor
 
             self._supervisor = Supervisor(cluster, self._request.server, self._request.durability, self._line)
 
@@ -78,8 +78,8 @@ def _notify_when_ready(cluster: "Cluster", server: int) -> None:
 
     Do not wait for a quorum, because the other servers may be started only after this one.
     """
-    from qunfs.block_server.supervisor import block_pid
     from qunfs.host import processes
+    from qunfs.server.blocks.supervisor import block_pid
 
     while not processes.listens(os.getpid(), cluster.servers[server].port):
         time.sleep(_POLL_S)
@@ -95,15 +95,15 @@ def _notify_when_ready(cluster: "Cluster", server: int) -> None:
 def _metrics(cluster: "Cluster", request: ServeRequest) -> "ReplicaMetrics | None":
     if request.metrics is None:
         return None
-    from qunfs.metrics.replica import ReplicaMetrics
+    from qunfs.admin.metrics.replica import ReplicaMetrics
 
     return ReplicaMetrics(cluster, request.server, request.metrics)
 
 
 def _load_types(cluster: "Cluster", server: int) -> None:
     if cluster.types_directory(server).exists():
+        from qunfs.api.own_types.installed import register_all
         from qunfs.objects import REGISTRY
-        from qunfs.own_types.installed import register_all
 
         for name in register_all(REGISTRY, cluster, server):
             logging.getLogger("qunfs.server").info("server %d serves the object type %s", server, name)

@@ -14,17 +14,17 @@ import trio
 from qunfs.admin.contents import catalog_of, snapshot_client
 from qunfs.base.exception_groups import main_error
 from qunfs.base.quantities import warn_on_stderr
-from qunfs.blocks.cache import DISK_BYTES
-from qunfs.blocks.client import BlockClient
+from qunfs.client.blocks.cache import DISK_BYTES
+from qunfs.client.blocks.client import BlockClient
+from qunfs.client.vfs.replication import BlockAccess
 from qunfs.cluster import Cluster
 from qunfs.daemons.block_access import block_access
 from qunfs.daemons.client_process import RECORD_SECONDS
 from qunfs.host import mounts
+from qunfs.maintenance.snapshots.browsing import AllSnapshots
+from qunfs.maintenance.snapshots.catalog import Catalog, Snapshot
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import QunfsError
-from qunfs.snapshots.browsing import AllSnapshots
-from qunfs.snapshots.catalog import Catalog, Snapshot
-from qunfs.vfs.replication import BlockAccess
 
 log = logging.getLogger("qunfs.mount")
 

@@ -20,11 +20,11 @@ import msgpack
 import trio
 
 from qunfs.admin.mounts import trace_address
-from qunfs.blocks.client import BlockClient
+from qunfs.client.blocks.client import BlockClient
+from qunfs.client.driver.client import QuClient
+from qunfs.client.driver.holder import LeaseHoldingClient
+from qunfs.client.driver.observing import CompletedOperation
 from qunfs.daemons._time_account import accounting
-from qunfs.driver.client import QuClient
-from qunfs.driver.holder import LeaseHoldingClient
-from qunfs.driver.observing import CompletedOperation
 from qunfs.fuse_client.binding.interrupts import requester
 from qunfs.host.proc_files import read_whole, start_read
 from qunfs.net.unix_sockets import is_trusted

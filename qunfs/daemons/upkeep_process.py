@@ -18,17 +18,17 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from qunfs.block_server import priority
 from qunfs.cluster import FILE_NAME, Cluster, load
 from qunfs.cluster.file import ProgramTooOld, has_changed, stamp_of
 from qunfs.host import directory_tracking, processes
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.systemd_notify import tell_ready
 from qunfs.host.task_dump import dump_on_signal
+from qunfs.maintenance.snapshots.schedule import JOB as SNAPSHOT
+from qunfs.maintenance.snapshots.schedule import period_of
+from qunfs.maintenance.upkeep.schedule import JOBS, JobRecord, minute_or
 from qunfs.protocol.model.errors import LocalError
-from qunfs.snapshots.schedule import JOB as SNAPSHOT
-from qunfs.snapshots.schedule import period_of
-from qunfs.upkeep.schedule import JOBS, JobRecord, minute_or
+from qunfs.server.blocks import priority
 
 log = logging.getLogger("qunfs.upkeep")
 
@@ -121,7 +121,7 @@ def keep(cluster: Cluster, client: str, metrics: str | None, with_replicas: bool
     directory_tracking.hold(run_directory := cluster.run_directory)
     jobs = [_ScheduledJob(cluster, client, name) for name in (*JOBS, SNAPSHOT)]
     if metrics is not None:
-        from qunfs.metrics import upkeep
+        from qunfs.admin.metrics import upkeep
 
         upkeep.serve(cluster, metrics, lambda: {job.name: (job.record, job.every_s, job.is_stuck) for job in jobs})
     log.info("upkeep runs as %s", client)

@@ -16,45 +16,45 @@ import trio
 
 from qunfs.admin import scan_reports
 from qunfs.admin.contents import as_job, open_catalog, post_collected, post_scrub, surveying
+from qunfs.admin.health import collect as health
+from qunfs.admin.health.codes import Code
+from qunfs.admin.health.problems import LOST_NAMESPACE, problems
+from qunfs.admin.health.replicas import ClusterStatus
+from qunfs.admin.health.status_queries import answers_of
 from qunfs.admin.session import run_as
 from qunfs.base._causes import FEW_REPLICAS, OTHER_CONFIG
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import counted, in_words, size
 from qunfs.base.garbage_collection import collect_rarely
 from qunfs.base.system_errors import is_expected
-from qunfs.block_server.supervisor import end_with
-from qunfs.blocks.request_queue import SILENT_S
+from qunfs.client.blocks.request_queue import SILENT_S
+from qunfs.client.driver.client import QuClient
+from qunfs.client.driver.registers import Registers, open_registers
+from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.cluster import Cluster, fork_check, load
 from qunfs.cluster.credentials import superuser_of
-from qunfs.driver.client import QuClient
-from qunfs.driver.registers import Registers, open_registers
-from qunfs.driver.timeouts import move_on_if_stalled
-from qunfs.fsck.findings import FINDINGS_MAX
-from qunfs.fsck.removed_objects import end_nameless
-from qunfs.health import collect as health
-from qunfs.health.codes import Code
-from qunfs.health.problems import LOST_NAMESPACE, problems
-from qunfs.health.replicas import ClusterStatus
-from qunfs.health.status_queries import answers_of
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.task_dump import dump_on_signal
+from qunfs.maintenance.fsck.findings import FINDINGS_MAX
+from qunfs.maintenance.fsck.removed_objects import end_nameless
+from qunfs.maintenance.scan.histories import PATIENCE_S
+from qunfs.maintenance.snapshots import schedule
+from qunfs.maintenance.snapshots.catalog import SKEW_NS, Catalog, Snapshot
+from qunfs.maintenance.snapshots.pinning import SnapshotPinner
+from qunfs.maintenance.snapshots.schedule import period_of
+from qunfs.maintenance.snapshots.scrubbing import scrub_all
+from qunfs.maintenance.snapshots.taking import WHY_INCONSISTENT, SnapshotCreator, SnapshotResult
+from qunfs.maintenance.upkeep import job_records
+from qunfs.maintenance.upkeep.garbage_collection import collect
+from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
+from qunfs.maintenance.upkeep.schedule import JobRecord, keeper_here
+from qunfs.maintenance.upkeep.server_group import left_out_lines
+from qunfs.maintenance.upkeep.shortage import Shortage, ask_for_shortage
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError, Moved, QunfsError
 from qunfs.protocol.model.quorum import mask_of
-from qunfs.scan.histories import PATIENCE_S
-from qunfs.snapshots import schedule
-from qunfs.snapshots.catalog import SKEW_NS, Catalog, Snapshot
-from qunfs.snapshots.pinning import SnapshotPinner
-from qunfs.snapshots.schedule import period_of
-from qunfs.snapshots.scrubbing import scrub_all
-from qunfs.snapshots.taking import WHY_INCONSISTENT, SnapshotCreator, SnapshotResult
-from qunfs.upkeep import job_records
-from qunfs.upkeep.garbage_collection import collect
-from qunfs.upkeep.reference_scan import ReferenceScan
-from qunfs.upkeep.schedule import JobRecord, keeper_here
-from qunfs.upkeep.server_group import left_out_lines
-from qunfs.upkeep.shortage import Shortage, ask_for_shortage
+from qunfs.server.blocks.supervisor import end_with
 
 log = logging.getLogger("qunfs.upkeep")
 

@@ -46,7 +46,7 @@ class MountRecord:
     """The status that a mount or NFS server publishes about itself.
 
     ``since`` is in seconds since the epoch, and ``statistics`` has its client's counters.  ``suspects`` is its evidence
-    of faulty replicas, in the format of :mod:`qunfs.health.replicas`.
+    of faulty replicas, in the format of :mod:`qunfs.admin.health.replicas`.
     """
 
     pid: int

@@ -8,4 +8,5 @@ Start with `reactor`, whose ``Reactor`` is the epoll event loop that owns all co
 * `tcp` and `unix_sockets` have the code that is specific to each of the two socket types.
 * `_causes` has the phrases that identify why a connection has failed.
 * `limits`, `certificates` and `stop_signals` have the resource limits, key generation and signal handling.
+* `blocks` has the messages of block servers.
 """

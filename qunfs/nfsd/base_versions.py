@@ -10,11 +10,11 @@ from typing import Final
 
 import trio
 
+from qunfs.client.vfs.errors import StatusError
+from qunfs.client.vfs.open_file import BaseVersion, OpenFile
+from qunfs.client.vfs.write_errors import WriteErrors
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.recent_cache import Recent
-from qunfs.vfs.errors import StatusError
-from qunfs.vfs.open_file import BaseVersion, OpenFile
-from qunfs.vfs.write_errors import WriteErrors
 
 SHARED_S: Final = 60.0
 """How long a file is written synchronously after its writes were dropped.

@@ -16,6 +16,16 @@ from typing import Final
 
 import trio
 
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.errors import GONE, StatusError, check
+from qunfs.client.vfs.files import FileTable
+from qunfs.client.vfs.inodes import Inodes
+from qunfs.client.vfs.layer import FileLayer
+from qunfs.client.vfs.namespace import Namespace
+from qunfs.client.vfs.open_file import BaseVersion, Handle, OpenFile
+from qunfs.client.vfs.replication import RunningBlockAccess
+from qunfs.client.vfs.write_back import WriteBack
+from qunfs.client.vfs.write_errors import Range, joined
 from qunfs.nfs.calls import ATTEMPTS
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, sattr3, wcc_attr, wcc_data
@@ -28,16 +38,6 @@ from qunfs.objects.ids import is_file
 from qunfs.objects.permissions import EXECUTE, READ, WRITE
 from qunfs.protocol.model.limits import is_misdated
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.content_store import ContentStore
-from qunfs.vfs.errors import GONE, StatusError, check
-from qunfs.vfs.files import FileTable
-from qunfs.vfs.inodes import Inodes
-from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.namespace import Namespace
-from qunfs.vfs.open_file import BaseVersion, Handle, OpenFile
-from qunfs.vfs.replication import RunningBlockAccess
-from qunfs.vfs.write_back import WriteBack
-from qunfs.vfs.write_errors import Range, joined
 
 REPORT_AFTER_S: Final = 2.0
 """Age at which unstable writes are synced and committed to the replicas even without a COMMIT call."""

@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base.paths import read_small, sync_directory
+from qunfs.client.vfs.errors import StatusError
 from qunfs.cluster.keys import write_new
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.errors import StatusError
 
 KEY_NAME: Final = "nfs.key"
 HANDLE_BYTES: Final = 36

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from qunfs.locks.errors import LockLost
+from qunfs.client.locks.errors import LockLost
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import ExportChecker
 from qunfs.nfsd.arrival_times import CallExpired

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from qunfs.client.vfs.errors import StatusError, check
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ACCESS3_DELETE, ACCESS3_EXTEND, ACCESS3_MODIFY, COOKIE_VERIFIER, fattr3, nfsstat3
 from qunfs.nfsd.access import ExportChecker, ExportGrant
@@ -12,7 +13,6 @@ from qunfs.nfsd.record_marking import DATA_BYTES_MAX
 from qunfs.nfsd.rpc import RpcCall
 from qunfs.nfsd.structures import pack_fattr, pack_post_op, read_handle, read_place
 from qunfs.nfsd.xdr import FALSE, TRUE, UNIT, Reader, hyper, linked, opaque, uint, uints
-from qunfs.vfs.errors import StatusError, check
 
 _OK: Final = nfsstat3.NFS3_OK
 _CHANGING: Final = ACCESS3_MODIFY | ACCESS3_EXTEND | ACCESS3_DELETE

@@ -4,6 +4,7 @@ import errno
 import logging
 from typing import Final
 
+from qunfs.client.vfs.errors import FAILURES, StatusError
 from qunfs.nfs.types import nfsstat3
 from qunfs.protocol.model.errors import (
     NoRoom,
@@ -12,7 +13,6 @@ from qunfs.protocol.model.errors import (
     OutcomeUnknown,
     WrongClock,
 )
-from qunfs.vfs.errors import FAILURES, StatusError
 
 log = logging.getLogger("qunfs.nfs")
 

@@ -7,11 +7,11 @@ import pytest
 import qunfs
 from qunfs import cluster
 from qunfs.admin.empty_start import rebuilding, require_may_start_empty
+from qunfs.admin.health.direct_queries import status_of_others
+from qunfs.admin.health.replicas import ClusterStatus, has_data
 from qunfs.cli.rebuild import rebuild
 from qunfs.cli.up import up
 from qunfs.cluster import config_updates
-from qunfs.health.direct_queries import status_of_others
-from qunfs.health.replicas import ClusterStatus, has_data
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import eventually

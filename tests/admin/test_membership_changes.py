@@ -17,8 +17,8 @@ import pytest
 import trio
 
 from qunfs.bench.workloads.counters.counter_client import increment_of
+from qunfs.client.driver.client import QuClient, open_client
 from qunfs.cluster import Cluster, config_updates, create, load
-from qunfs.driver.client import QuClient, open_client
 from qunfs.host import mounts, processes, reloading
 from qunfs.objects import REGISTRY
 from tests.support.bundles import bundle_of, unpacked

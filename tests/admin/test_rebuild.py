@@ -14,10 +14,10 @@ import trio.testing
 
 from qunfs import cluster
 from qunfs.admin import rebuild
+from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.admin.rebuild import discard
 from qunfs.cluster import Cluster, config_updates
 from qunfs.cluster.model import LISTEN
-from qunfs.health.replicas import ClusterStatus
 from qunfs.host import processes, serve_options, systemd_units
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.messages import RecallReply

@@ -19,7 +19,8 @@ import trio
 from qunfs import cluster
 from qunfs.admin import salvage as reading
 from qunfs.cluster import Cluster, Genesis
-from qunfs.dump import salvage as versions
+from qunfs.maintenance.dump import salvage as versions
+from qunfs.maintenance.resize.objects import WITNESS
 from qunfs.objects import REGISTRY
 from qunfs.objects.fsck_methods import ASIDE
 from qunfs.objects.genesis import genesis_rows
@@ -28,7 +29,6 @@ from qunfs.objects.state import pack_entry, unpack_entry
 from qunfs.protocol.model.history import Candidate
 from qunfs.protocol.model.operation import FINAL_KEY
 from qunfs.protocol.replica import duplicate_requests
-from qunfs.resize.objects import WITNESS
 from qunfs.server.store import ReplicaStore, open_store, set_aside
 from tests.support.commands import here
 from tests.support.damage import CheckedNamespace, bench_on

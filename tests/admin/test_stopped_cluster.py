@@ -7,9 +7,9 @@ import msgpack
 import pytest
 
 from qunfs import cluster
+from qunfs.admin.health import proofs
+from qunfs.admin.health.stop_safety import Action
 from qunfs.admin.membership_changes import require_others
-from qunfs.health import proofs
-from qunfs.health.stop_safety import Action
 from qunfs.host.processes import log_directory
 from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.model.errors import LocalError

@@ -13,16 +13,16 @@ import pytest
 import trio
 
 from qunfs import cluster, connect
+from qunfs.admin.health import advice
+from qunfs.admin.health.codes import Code, Problem
+from qunfs.admin.health.problems import problems
 from qunfs.base.exception_groups import main_error
+from qunfs.client.driver.registers import open_registers
 from qunfs.cluster import config_diff, config_updates
-from qunfs.driver.registers import open_registers
-from qunfs.health import advice
-from qunfs.health.codes import Code, Problem
-from qunfs.health.problems import problems
 from qunfs.host import mounts, processes
+from qunfs.maintenance.upkeep import job_records, notices
+from qunfs.maintenance.upkeep.schedule import JobRecord
 from qunfs.protocol.model.errors import LocalError, OperationRefused
-from qunfs.upkeep import job_records, notices
-from qunfs.upkeep.schedule import JobRecord
 from tests.support.clusters import mounted, up
 from tests.support.commands import here
 from tests.support.health_views import view_of

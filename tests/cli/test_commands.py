@@ -9,13 +9,13 @@ import pytest
 from typer.testing import CliRunner
 
 from qunfs import cluster
+from qunfs.admin.health.replicas import ClusterStatus, progress, what_is_missing
 from qunfs.cli import main
 from qunfs.cli.init import parse_addresses
 from qunfs.cli.program import program
 from qunfs.cluster import Cluster
-from qunfs.health.replicas import ClusterStatus, progress, what_is_missing
+from qunfs.maintenance.scan.replica_status import ReplicaStatus
 from qunfs.protocol.model.errors import LocalError
-from qunfs.scan.replica_status import ReplicaStatus
 from tests.support.programs import needs_fuse
 
 BENCHMARKS = ("counter", "nfs", "postmark", "contention", "scale", "sync", "compare", "report")

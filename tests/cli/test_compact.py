@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from qunfs.admin.health.status_queries import ask
 from qunfs.cluster import Cluster, Times, config_updates
-from qunfs.health.status_queries import ask
 from qunfs.host import processes
 from tests.support.clusters import ASYNC, running, status
 from tests.support.commands import fits, run_here

@@ -11,7 +11,7 @@ import pytest
 from qunfs import cluster
 from qunfs.cli import fsck
 from qunfs.cli import main as program
-from qunfs.fsck.findings import Fault, Kind, RepairStatus, Report
+from qunfs.maintenance.fsck.findings import Fault, Kind, RepairStatus, Report
 from qunfs.protocol.model.errors import LocalError
 
 pytestmark = pytest.mark.full
@@ -128,7 +128,7 @@ def test_a_report_that_cannot_be_shown_is_no_repair(
 
 FAULT_LEFT = """
 from qunfs.cli import fsck, main
-from qunfs.fsck.findings import *
+from qunfs.maintenance.fsck.findings import *
 fsck._run = lambda *_: Report(faults=[Fault(Kind.ORPHAN, 7)], replicas=[ReplicaState(0, behind=%d)])
 main.main()
 """

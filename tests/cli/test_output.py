@@ -12,14 +12,14 @@ from qunfs.admin.session import read_root
 from qunfs.cli import fsck, output, snapshot_reports
 from qunfs.cli.contents_reports import naming_once
 from qunfs.cli.progress import rarely
+from qunfs.client.driver.client import QuClient
 from qunfs.daemons.mount_reports import WAITING, MountProgressReporter
-from qunfs.driver.client import QuClient
-from qunfs.fsck.findings import Fault, Kind, Report
+from qunfs.maintenance.fsck.findings import Fault, Kind, Report
+from qunfs.maintenance.scan.object_lists import ReplicaState
+from qunfs.maintenance.upkeep.scrubbing import ScrubResult, add_to_report
+from qunfs.maintenance.upkeep.server_group import left_out_lines
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.errors import LocalError
-from qunfs.scan.object_lists import ReplicaState
-from qunfs.upkeep.scrubbing import ScrubResult, add_to_report
-from qunfs.upkeep.server_group import left_out_lines
 from tests.support.commands import here
 
 

@@ -6,11 +6,11 @@ import json
 import pytest
 
 from qunfs import cluster
+from qunfs.admin.health import direct_queries
+from qunfs.admin.health.collect import collect
+from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.cli import status_view, top_view
-from qunfs.health import direct_queries
-from qunfs.health.collect import collect
-from qunfs.health.replicas import ClusterStatus
-from qunfs.scan.replica_status import HELD
+from qunfs.maintenance.scan.replica_status import HELD
 
 pytestmark = pytest.mark.full
 

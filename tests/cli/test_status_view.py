@@ -8,10 +8,10 @@ import subprocess
 import pytest
 
 from qunfs import cluster
+from qunfs.admin.health.codes import Code
+from qunfs.admin.health.view import ProbeResult, PublishedRecords
 from qunfs.cli import status_view
 from qunfs.cluster import resizing
-from qunfs.health.codes import Code
-from qunfs.health.view import ProbeResult, PublishedRecords
 from qunfs.host.mounts import MountRecord
 from qunfs.protocol.model.quorum import threshold
 from tests.support.commands import here

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 from qunfs.admin import membership_changes
+from qunfs.admin.health.replicas import ClusterStatus, older
 from qunfs.cli.main import run
 from qunfs.cluster import Cluster, bundling, config_updates, create, fork_check, load
 from qunfs.cluster.file import text_of
 from qunfs.cluster.history import link_of
 from qunfs.cluster.reload_check import successor
-from qunfs.health.replicas import ClusterStatus, older
 from qunfs.protocol.model.errors import LocalError
 
 HERE = Path(__file__).parent

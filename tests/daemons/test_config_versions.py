@@ -6,11 +6,11 @@ from typing import Any, cast
 
 import pytest
 
+from qunfs.admin.health.replicas import ClusterStatus, cut_off, newest, older
+from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
 from qunfs.daemons import config_versions
 from qunfs.daemons.config_versions import ConfigVersionTracker
-from qunfs.driver.client import QuClient
-from qunfs.health.replicas import ClusterStatus, cut_off, newest, older
 from qunfs.protocol.model.evidence import Evidence, Finding, Ground
 
 pytestmark = pytest.mark.full

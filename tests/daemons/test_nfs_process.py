@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from qunfs import cluster
+from qunfs.client.vfs.store_ownership import open_folder
 from qunfs.daemons import nfs_process
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.store_ownership import open_folder
 
 pytestmark = [pytest.mark.full, pytest.mark.waiting_clock]
 

@@ -84,4 +84,4 @@ def test_a_replica_loads_nothing_that_it_does_not_need(made: Cluster) -> None:
 def test_a_command_loads_no_other(made: Cluster) -> None:
     loaded = loaded_by(MAIN, "down", str(made.directory))
     assert "qunfs.cli.down" in loaded
-    assert not {"qunfs.cli.up", "qunfs.cli.mount", "qunfs.cli.bench", "trio", "pyfuse3", "matplotlib"} & loaded
+    assert not {"qunfs.cli.up", "qunfs.cli.mount", "qunfs.bench.commands", "trio", "pyfuse3", "matplotlib"} & loaded

@@ -5,9 +5,9 @@ from typing import Any
 
 import pytest
 
+from qunfs.client.driver.observing import CompletedOperation
 from qunfs.daemons import _time_account
 from qunfs.daemons._time_account import TimeAccount
-from qunfs.driver.observing import CompletedOperation
 from qunfs.protocol.model.operation import Call, Credentials
 
 pytestmark = pytest.mark.quick

@@ -11,13 +11,13 @@ import pytest
 import trio
 import trio.testing
 
+from qunfs.client.vfs.content_store import ContentStore
 from qunfs.fuse_client import caller_syscalls, operations, prefetch
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.content_store import ContentStore
 from tests.support.replicated_qu import Replicas, ReplicatedQu
 from tests.support.simulated_clock import WALL_ORIGIN_NS
 

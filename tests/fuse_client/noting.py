@@ -14,10 +14,10 @@ import sys
 import pyfuse3
 import trio
 
+from qunfs.client.locks.ranges import END
 from qunfs.fuse_client import mount
 from qunfs.fuse_client.binding.handlers import LockConflict
 from qunfs.fuse_client.operations import QunfsOperations
-from qunfs.locks.ranges import END
 from tests.support.fuse_process import main
 from tests.support.programs import PATIENCE_S
 

@@ -11,6 +11,8 @@ import pyfuse3
 import pytest
 import trio.testing
 
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.layer import FileLayer
 from qunfs.fuse_client import caller_syscalls
 from qunfs.fuse_client.binding.handlers import Read, Write
 from qunfs.fuse_client.binding.notifications import drop_pages, to_kernel
@@ -21,8 +23,6 @@ from qunfs.fuse_client.page_cache import PageCacheIO
 from qunfs.host import proc_files, thread_status
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
-from qunfs.vfs.content_store import ContentStore
-from qunfs.vfs.layer import FileLayer
 from tests.support.file_layers import blocks, mount
 from tests.support.served_namespace import SERVERS, new_core
 

@@ -8,10 +8,10 @@ from pathlib import Path
 import pyfuse3
 import pytest
 
+from qunfs.client.vfs.name_cache import PATIENCE_MIN
 from qunfs.fuse_client import name_lookup
 from qunfs.fuse_client.caller_syscalls import flags_of_creation
 from qunfs.objects.ids import ROOT
-from qunfs.vfs.name_cache import PATIENCE_MIN
 from tests.fuse_client.cold_mount import OPEN, site
 from tests.support.fuse_mounts import FROZEN, needs_stacks
 from tests.support.syscalls import as_user, refused

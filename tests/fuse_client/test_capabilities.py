@@ -14,6 +14,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from qunfs.client.vfs.errors import StatusError
+from qunfs.client.vfs.inodes import Inodes
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from qunfs.fuse_client.callers import NonRootRequestRunner, to_have, to_remove
 from qunfs.host.thread_status import Capability, held_by
@@ -23,8 +25,6 @@ from qunfs.objects.ids import ROOT
 from qunfs.objects.permissions import SEARCH, WRITE
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.errors import StatusError
-from qunfs.vfs.inodes import Inodes
 from tests.support.served_namespace import SERVERS, new_core
 from tests.support.syscalls import needs_root, refused
 

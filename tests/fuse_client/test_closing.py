@@ -9,11 +9,11 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.delegation.caching_client import Mode
+from qunfs.client.delegation.caching_client import Mode
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.write_back import WriteBack
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
-from qunfs.vfs.content_store import ContentStore
-from qunfs.vfs.write_back import WriteBack
 from tests.support.delegation_calls import DIR, SERVERS, stat
 from tests.support.delegation_harness import Actor, DelegationHarness
 from tests.support.journal_samples import FIELDS

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from qunfs.vfs.content_store import read_all
+from qunfs.client.vfs.content_store import read_all
 from tests.fuse_client.crashes import content_file
 from tests.support.syscalls import refused
 

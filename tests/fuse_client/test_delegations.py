@@ -13,8 +13,8 @@ from functools import partial
 
 import pytest
 
-from qunfs.delegation.lease_lifecycle import UPDATES_BEFORE
-from qunfs.driver.wall_clock import WALL
+from qunfs.client.delegation.lease_lifecycle import UPDATES_BEFORE
+from qunfs.client.driver.wall_clock import WALL
 from tests.support.lingering import AGO_MAX
 from tests.support.programs import eventually, stopped
 from tests.support.syscalls import as_user, refused

@@ -10,6 +10,10 @@ import pyfuse3
 import pytest
 import trio
 
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.files import FileTable
+from qunfs.client.vfs.inodes import Inodes
+from qunfs.client.vfs.name_cache import NameCache
 from qunfs.fuse_client import caller_syscalls
 from qunfs.fuse_client.dentry_cache import SLACK_S, DentryTracker
 from qunfs.fuse_client.operations import QunfsOperations
@@ -19,10 +23,6 @@ from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.content_store import ContentStore
-from qunfs.vfs.files import FileTable
-from qunfs.vfs.inodes import Inodes
-from qunfs.vfs.name_cache import NameCache
 from tests.support.journal_samples import FIELDS
 from tests.support.served_namespace import SERVERS, new_core
 

@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from qunfs.client.vfs import files as files_module
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.files import FileTable
+from qunfs.client.vfs.inodes import Inodes
 from qunfs.nfs.types import fattr3, ftype3
-from qunfs.vfs import files as files_module
-from qunfs.vfs.content_store import ContentStore
-from qunfs.vfs.files import FileTable
-from qunfs.vfs.inodes import Inodes
 from tests.support.held_files import TEXT, check_held
 from tests.support.paths import held
 from tests.support.programs import eventually

@@ -15,14 +15,14 @@ import pyfuse3
 import pytest
 import trio
 
+from qunfs.client.vfs import open_file
+from qunfs.client.vfs.content_store import ContentStore, is_cut
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs import open_file
-from qunfs.vfs.content_store import ContentStore, is_cut
 from tests.fuse_client.crashes import content_file, crash
 from tests.support.fuse_mounts import FuseMount, Mounter
 from tests.support.journal_samples import FIELDS

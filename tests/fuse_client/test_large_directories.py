@@ -11,13 +11,13 @@ import pyfuse3
 import pytest
 import trio
 
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.open_file import SUPERUSER
 from qunfs.fuse_client import caller_syscalls, operations, prefetch
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.vfs.content_store import ContentStore
-from qunfs.vfs.open_file import SUPERUSER
 from tests.fuse_client.cold_mount import FAR_S, NEAR_S, NUMBERS, OWNER, STAT, ColdMount
 from tests.support.served_namespace import new_core
 

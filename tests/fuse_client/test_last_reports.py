@@ -6,12 +6,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from qunfs.client.vfs.content_store import ContentStore
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.content_store import ContentStore
 from tests.support.served_namespace import new_core
 
 pytestmark = pytest.mark.full

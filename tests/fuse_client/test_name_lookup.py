@@ -8,12 +8,12 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from qunfs.client.vfs.content_store import ContentStore
 from qunfs.fuse_client import caller_syscalls
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.name_cache_waits import NAME_CACHE_TIMEOUT_S
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
-from qunfs.vfs.content_store import ContentStore
 from tests.fuse_client.cold_mount import OPEN
 from tests.support.served_namespace import SERVERS, new_core
 

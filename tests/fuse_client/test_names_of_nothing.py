@@ -8,10 +8,10 @@ from types import SimpleNamespace
 import pyfuse3
 import pytest
 
+from qunfs.client.vfs.content_store import ContentStore
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.objects.ids import ROOT
-from qunfs.vfs.content_store import ContentStore
 from tests.support.served_namespace import new_core
 
 pytestmark = pytest.mark.full

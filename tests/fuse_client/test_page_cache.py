@@ -10,6 +10,7 @@ import pyfuse3
 import pytest
 import trio.testing
 
+from qunfs.client.vfs import commits, replicated_backend
 from qunfs.fuse_client import caller_syscalls, page_cache
 from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.fuse_client.binding.handlers import Write
@@ -19,7 +20,6 @@ from qunfs.fuse_client.failed_writes import FailedWrites
 from qunfs.fuse_client.page_cache import PageCacheIO
 from qunfs.fuse_client.page_cache import reader_of as thread_of
 from qunfs.host import proc_files
-from qunfs.vfs import commits, replicated_backend
 from tests.support.file_layers import ALICE, blocks, mount
 from tests.support.programs import PATIENCE_S
 

@@ -12,6 +12,10 @@ import pyfuse3
 import pytest
 import trio
 
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.errors import StatusError
+from qunfs.client.vfs.inodes import RELATIME_NS, Inodes, relatime_due
+from qunfs.client.vfs.name_cache import ABSENT, NameCache
 from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.fuse_client.binding.handlers import errno_of, handler
 from qunfs.fuse_client.operations import QunfsOperations
@@ -19,10 +23,6 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3, wcc_data
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.content_store import ContentStore
-from qunfs.vfs.errors import StatusError
-from qunfs.vfs.inodes import RELATIME_NS, Inodes, relatime_due
-from qunfs.vfs.name_cache import ABSENT, NameCache
 from tests.support.served_namespace import SERVERS, new_core
 
 FILE = fattr3(ftype3.NF3REG, 0o640, 1, 10, 20, 1000, 1000, (0, 0), 0, 77, 1, 2, 3)

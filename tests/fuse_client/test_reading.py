@@ -15,7 +15,12 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.blocks.encrypted_store import EncryptedStore
+from qunfs.client.blocks.encrypted_store import EncryptedStore
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.files import FileTable
+from qunfs.client.vfs.inodes import Inodes
+from qunfs.client.vfs.layer import FileLayer
+from qunfs.client.vfs.replication import RunningBlockAccess
 from qunfs.fuse_client import caller_syscalls, file_prefetch, operations, path_resolver
 from qunfs.fuse_client.binding.handlers import Read
 from qunfs.nfs.service import MetadataService
@@ -23,11 +28,6 @@ from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.content_store import ContentStore
-from qunfs.vfs.files import FileTable
-from qunfs.vfs.inodes import Inodes
-from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.replication import RunningBlockAccess
 from tests.fuse_client.cold_mount import OPEN, OWNER, Distant
 from tests.support.file_layers import SEAL, Blocks
 from tests.support.replicated_qu import Replicas, ReplicatedQu

@@ -5,14 +5,14 @@ from types import SimpleNamespace
 
 import pytest
 
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.files import FileTable
+from qunfs.client.vfs.inodes import Inodes
+from qunfs.client.vfs.layer import FileLayer
+from qunfs.client.vfs.name_cache import NameCache
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
-from qunfs.vfs.content_store import ContentStore
-from qunfs.vfs.files import FileTable
-from qunfs.vfs.inodes import Inodes
-from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.name_cache import NameCache
 from tests.support.local_qu import START_NS, LocalQu
 from tests.support.metadata import ROOT_USER, house_on
 

@@ -6,11 +6,11 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from qunfs.client.vfs.errors import StatusError
 from qunfs.fuse_client.binding.notifications import drop_pages, to_kernel
 from qunfs.fuse_client.page_cache import PageCacheIO
 from qunfs.fuse_client.revalidation import IDLE_S, PageCacheRevalidator
 from qunfs.nfs.types import nfsstat3, sattr3
-from qunfs.vfs.errors import StatusError
 from tests.support.file_layers import ALICE, blocks, mount
 
 pytestmark = pytest.mark.full

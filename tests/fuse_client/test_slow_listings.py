@@ -7,12 +7,12 @@ import pyfuse3
 import pytest
 import trio
 
+from qunfs.client.vfs.content_store import ContentStore
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.content_store import ContentStore
 from tests.support.served_namespace import new_core
 
 pytestmark = pytest.mark.full

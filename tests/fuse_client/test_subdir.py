@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from qunfs.client.vfs.content_store import ContentStore
 from qunfs.daemons.mount_options import as_words, parse_options, typed_options
 from qunfs.fuse_client.mount import find_top
 from qunfs.fuse_client.operations import QunfsOperations
@@ -15,7 +16,6 @@ from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.content_store import ContentStore
 from tests.support.served_namespace import SERVERS, new_core
 
 pytestmark = pytest.mark.full

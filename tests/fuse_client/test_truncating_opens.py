@@ -13,12 +13,12 @@ from types import SimpleNamespace
 import pyfuse3
 import pytest
 
+from qunfs.client.vfs.content_store import ContentStore
 from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.content_store import ContentStore
 from tests.support.fuse_mounts import needs_calls
 from tests.support.journal_samples import FIELDS
 from tests.support.served_namespace import SERVERS, new_core

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from qunfs.vfs.content_store import is_marked
+from qunfs.client.vfs.content_store import is_marked
 from tests.fuse_client.crashes import close, content_file, crash
 
 pytestmark = pytest.mark.full

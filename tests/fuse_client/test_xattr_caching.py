@@ -12,8 +12,10 @@ import pyfuse3
 import pytest
 import trio
 
+from qunfs.client.vfs.inodes import Inodes
 from qunfs.fuse_client import operations
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
+from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.nfs.calls import parse_answer, query_call
 from qunfs.nfs.types import sattr3
 from qunfs.objects import REGISTRY
@@ -21,8 +23,6 @@ from qunfs.objects.attributes import getattr_without_flag
 from qunfs.objects.ids import ROOT
 from qunfs.objects.invocation import as_query
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
-from qunfs.scan.walk import SUPERUSER
-from qunfs.vfs.inodes import Inodes
 from tests.fuse_client.cold_mount import OWNER, site
 from tests.support.acls import ACCESS, DEFAULT, SHARED, encode
 from tests.support.fuse_mounts import FROZEN, needs_calls

@@ -10,11 +10,11 @@ import pytest
 from qunfs import cluster
 from qunfs.admin.rebuild import discard
 from qunfs.admin.upgrade import RollingRestart
-from qunfs.block_server import process
 from qunfs.host import disks, processes, systemd_units
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.replica import startup
 from qunfs.server import service
+from qunfs.server.blocks import process
 from qunfs.server.store import open_store
 from tests.support.disks import disk
 

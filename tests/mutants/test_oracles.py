@@ -5,8 +5,8 @@ from collections.abc import Callable
 import msgpack
 import pytest
 
-from qunfs.delegation import conflicts
-from qunfs.delegation.write_back_queue import Backlog, Entry
+from qunfs.client.delegation import conflicts
+from qunfs.client.delegation.write_back_queue import Backlog, Entry
 from qunfs.objects.state import unpack_attributes
 from qunfs.protocol.client import removal_check, update
 from qunfs.protocol.model import lease

@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from qunfs.health.replicas import cause_of
+from qunfs.admin.health.replicas import cause_of
 from qunfs.net import dialling, listeners
 from qunfs.net.limits import DEFAULT_NETWORK_LIMITS
 from qunfs.net.reactor import LOOK_S, TOO_MANY

@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from qunfs.client.driver import base as driver
 from qunfs.cluster import Cluster
-from qunfs.driver import base as driver
 from qunfs.net import reactor
 from qunfs.net.connection import Connection
 from qunfs.net.limits import NetworkLimits

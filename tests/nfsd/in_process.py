@@ -10,7 +10,8 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from qunfs.driver.wall_clock import WALL
+from qunfs.client.driver.wall_clock import WALL
+from qunfs.client.vfs.content_store import ContentStore
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd import nfs_updates
 from qunfs.nfsd.access import ExportChecker
@@ -23,7 +24,6 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.objects.state import AFTER_RECEIPT_ROWS, RECEIPTS_ROW
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.content_store import ContentStore
 from tests.support.local_qu import LocalQu
 from tests.support.nfs_caller import Caller
 from tests.support.rfc1813 import FIFO, FILE_SYNC, GUARDED

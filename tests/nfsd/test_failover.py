@@ -9,12 +9,12 @@ import pytest
 import trio
 import trio.testing
 
-from qunfs.blocks.encrypted_store import EncryptedStore
-from qunfs.driver.wall_clock import WALL
+from qunfs.client.blocks.encrypted_store import EncryptedStore
+from qunfs.client.driver.wall_clock import WALL
+from qunfs.client.vfs import replicated_backend
+from qunfs.client.vfs.replication import RunningBlockAccess
 from qunfs.nfsd import arrival_times
 from qunfs.nfsd.arrival_times import RECENT_S, CallExpired, TimestampingReader
-from qunfs.vfs import replicated_backend
-from qunfs.vfs.replication import RunningBlockAccess
 from tests.nfsd.in_process import site, together
 from tests.support.file_layers import SEAL, Blocks
 from tests.support.nfs_caller import ok

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from qunfs.delegation.caching_client import Mode
+from qunfs.client.delegation.caching_client import Mode
 from qunfs.nfsd import reply_cache
 from qunfs.protocol.model.disk_space import Room
 from tests.nfsd.in_process import NAMING, furnish, nfs, site, together, top

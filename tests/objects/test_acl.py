@@ -5,7 +5,7 @@ import random
 import msgpack
 import pytest
 
-from qunfs.delegation.object_copies import split_report
+from qunfs.client.delegation.object_copies import split_report
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import ACCESS3_EXECUTE, ACCESS3_MODIFY, ACCESS3_READ, createmode3, ftype3, nfsstat3, sattr3
 from qunfs.objects import acl, locks, revocations

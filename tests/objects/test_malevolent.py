@@ -27,7 +27,7 @@ FILE, NEW_FILE = (new_id(1, 6, False, RNG.getrandbits) for _ in range(2))
 IDS = [ROOT, TOPOLOGY, DIR, SUB, NEW_DIR, FILE, NEW_FILE]
 NONE = (None, None, None, None, None, None, False, None, None)
 METHODS = sorted({name for (name, _), method in REGISTRY._methods.items() if not method.raw})
-"""Replicas refuse raw updates to all clients.  tests/mirror/test_incremental_copy.py tries the one open raw query."""
+"""Replicas refuse raw updates to all clients.  The mirror's tests try the one open raw query."""
 QUERIES = [name for name in METHODS if REGISTRY.find(name, PROTOCOL).kind is MethodClass.QUERY]
 UPDATES = [name for name in METHODS if REGISTRY.find(name, PROTOCOL).kind is MethodClass.UPDATE]
 

@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.sources import python_files
+
 pytestmark = pytest.mark.quick
 
 ROOT = Path(__file__).parents[2]
@@ -17,7 +19,7 @@ each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.rel
 
 @cache
 def sources() -> list[Path]:
-    return [path for tree in TREES for path in (ROOT / tree).rglob("*.py")]
+    return [*python_files(), *(path for tree in ("tests", "scripts") for path in (ROOT / tree).rglob("*.py"))]
 
 
 def anchors(page: Path) -> set[str]:

@@ -11,6 +11,7 @@ import pytest
 
 from qunfs.cli.command_tree import outline
 from qunfs.cli.deploy import IMAGE
+from tests.support.sources import python_files
 
 pytestmark = pytest.mark.full
 
@@ -52,7 +53,7 @@ def test_each_command_has_its_description_an_example_and_its_own_options(generat
 
 @cache
 def sources():
-    return [path.read_text() for path in (ROOT / "qunfs").rglob("*.py")]
+    return [path.read_text() for path in python_files()]
 
 
 @cache

@@ -7,7 +7,7 @@ from statistics import mean
 
 import pytest
 
-from qunfs.adversary.adaptive_liars import KINDS
+from qunfs.bench.adversary.adaptive_liars import KINDS
 from qunfs.protocol.client.delay_budget import ALLOWED_SHARE
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model.messages import Roll, Type

@@ -10,9 +10,9 @@ import trio
 import trio.testing
 
 from qunfs import cluster
+from qunfs.client.driver.registers import open_registers
 from qunfs.cluster.config_updates import add_client, remove_client, rotate_client
 from qunfs.cluster.signatures import ClientSignatures
-from qunfs.driver.registers import open_registers
 from qunfs.host import processes
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import OperationRefused, QunfsError
@@ -188,7 +188,7 @@ async def test_a_reader_that_was_busy_does_not_hold_the_bound_against_correct_se
 
 
 def test_writes_are_still_delivered_when_ctrl_c_meets_the_pump(single, monkeypatch):
-    monkeypatch.setattr("qunfs.driver.registers.Registers.flush.__defaults__", (PATIENCE_S,))
+    monkeypatch.setattr("qunfs.client.driver.registers.Registers.flush.__defaults__", (PATIENCE_S,))
     variant = a_dissemination(0)
 
     async def interrupted():

@@ -12,8 +12,8 @@ import trio
 
 from qunfs import cluster
 from qunfs.bench.workloads.counters.counter_client import increment_of
-from qunfs.driver.client import open_client
-from qunfs.driver.registers import open_registers
+from qunfs.client.driver.client import open_client
+from qunfs.client.driver.registers import open_registers
 from qunfs.host import processes
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import FIRST_COUNTER

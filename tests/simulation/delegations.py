@@ -5,7 +5,7 @@ from dataclasses import replace
 from math import inf
 from typing import Final
 
-from qunfs.delegation.caching_client import Mode
+from qunfs.client.delegation.caching_client import Mode
 from qunfs.objects.ids import TOPOLOGY, is_valid
 from tests.simulation.delegations_clients import Abuser, DelegationClient, Folder, HomeWork
 from tests.simulation.delegations_liars import LeaseLiar, Pest

@@ -6,11 +6,11 @@ from functools import partial
 from string import ascii_lowercase
 from typing import TYPE_CHECKING, Final
 
-from qunfs.delegation.caching_client import Mode
-from qunfs.delegation.conflicts import SETATTR
-from qunfs.delegation.holder import TAKE_AFTER, Holder
-from qunfs.delegation.lease_lifecycle import THROUGH_MAX, UPDATES_BEFORE
-from qunfs.delegation.write_back_queue import _FOLDED, Backlog
+from qunfs.client.delegation.caching_client import Mode
+from qunfs.client.delegation.conflicts import SETATTR
+from qunfs.client.delegation.holder import TAKE_AFTER, Holder
+from qunfs.client.delegation.lease_lifecycle import THROUGH_MAX, UPDATES_BEFORE
+from qunfs.client.delegation.write_back_queue import _FOLDED, Backlog
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT, is_directory, type_of

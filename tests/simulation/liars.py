@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from qunfs.adversary.lies import damaged, mutated, objects_of, spoilt_rows
+from qunfs.bench.adversary.lies import damaged, mutated, objects_of, spoilt_rows
 from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.history import ReplicaHistory

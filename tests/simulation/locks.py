@@ -7,8 +7,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from qunfs.locks.claims import Claim, ClaimClient
-from qunfs.locks.ranges import END, Kind, Lock
+from qunfs.client.locks.claims import Claim, ClaimClient
+from qunfs.client.locks.ranges import END, Kind, Lock
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Final
 
 import msgpack
 
-from qunfs.locks.errors import LockLost, LocksUnavailable
-from qunfs.locks.fence import Fence
-from qunfs.locks.locker import Locker
-from qunfs.locks.ranges import Kind, Lock
+from qunfs.client.locks.errors import LockLost, LocksUnavailable
+from qunfs.client.locks.fence import Fence
+from qunfs.client.locks.locker import Locker
+from qunfs.client.locks.ranges import Kind, Lock
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3, sattr3
 from qunfs.objects.locks import NO_CLAIM, PUBLISH, REVOKE

@@ -19,7 +19,7 @@ from tests.simulation.files_journal import TreeOracles
 from tests.simulation.oracles import Violation
 
 if TYPE_CHECKING:
-    from qunfs.locks.ranges import Lock
+    from qunfs.client.locks.ranges import Lock
     from tests.simulation.locks import LocksWorld
     from tests.simulation.locks_clients import LockingProcess
 

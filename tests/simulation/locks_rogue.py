@@ -3,8 +3,8 @@
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from qunfs.locks.claims import Claim, ClaimClient, FileClaims
-from qunfs.locks.ranges import EVERYTHING, Span
+from qunfs.client.locks.claims import Claim, ClaimClient, FileClaims
+from qunfs.client.locks.ranges import EVERYTHING, Span
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, client_of
 from qunfs.objects.locks import CLIENT_CLAIMS_MAX, HELD_MAX

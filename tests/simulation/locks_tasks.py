@@ -8,8 +8,8 @@ from functools import partial
 from types import coroutine
 from typing import Any, Final
 
-from qunfs.delegation.holder import Holder
-from qunfs.locks.interfaces import ClockReading
+from qunfs.client.delegation.holder import Holder
+from qunfs.client.locks.interfaces import ClockReading
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.operation import Call
 from tests.simulation.files import FilesWorld

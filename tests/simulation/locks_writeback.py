@@ -4,8 +4,8 @@ import contextlib
 import itertools
 from typing import TYPE_CHECKING, Final
 
-from qunfs.delegation.caching_client import Mode
-from qunfs.delegation.write_back_queue import Backlog
+from qunfs.client.delegation.caching_client import Mode
+from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.nfs.types import sattr3
 from qunfs.objects.lock_names import revocation_list_of
 from qunfs.objects.state import ATTRIBUTES_ROW, unpack_attributes

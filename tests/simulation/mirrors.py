@@ -12,7 +12,7 @@ from typing import Final
 
 import trio
 
-from qunfs.mirror.namespace import Mirror
+from qunfs.maintenance.mirror.namespace import Mirror
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ATTRIBUTES_TYPE
 from qunfs.objects.resize_methods import PAGE_BYTES

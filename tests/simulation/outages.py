@@ -9,7 +9,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 from typing import Final
 
-from qunfs.delegation.caching_client import Mode
+from qunfs.client.delegation.caching_client import Mode
 from qunfs.objects.ids import TOPOLOGY, is_directory, is_valid
 from qunfs.protocol.model.messages import Query, Recall, ToServer
 from qunfs.protocol.model.messages import Update as UpdateMessage

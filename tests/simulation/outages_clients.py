@@ -7,10 +7,10 @@ from math import inf
 from types import coroutine
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.delegation.caching_client import Mode
-from qunfs.delegation.commit_timestamps import NEVER, oldest_stamp, stamped
-from qunfs.delegation.holder import Holder
-from qunfs.delegation.write_back_queue import Backlog, Entry
+from qunfs.client.delegation.caching_client import Mode
+from qunfs.client.delegation.commit_timestamps import NEVER, oldest_stamp, stamped
+from qunfs.client.delegation.holder import Holder
+from qunfs.client.delegation.write_back_queue import Backlog, Entry
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, nfsstat3, sattr3

@@ -13,7 +13,7 @@ from typing import Final
 from qunfs.protocol.model.errors import LocalError
 
 ROOT: Final = Path(__file__).parents[2]
-JUDGED: Final = ("qunfs/protocol", "qunfs/objects", "qunfs/delegation")
+JUDGED: Final = ("qunfs/protocol", "qunfs/objects", "qunfs/client/delegation")
 
 
 @dataclass

@@ -14,13 +14,13 @@ from typing import Final
 
 import trio
 
-from qunfs.mirror.copy_progress import CopyProgress
+from qunfs.maintenance.mirror.copy_progress import CopyProgress
+from qunfs.maintenance.resize.objects import ObjectMover
 from qunfs.protocol.model.errors import OutcomeUnknown, Removed
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import FINAL_KEY
 from qunfs.protocol.model.quorum import mask_of, threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
-from qunfs.resize.objects import ObjectMover
 from tests.simulation.files import Core
 from tests.simulation.oracles import Violation
 from tests.simulation.resizes_clients import ResizeClient

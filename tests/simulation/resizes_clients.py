@@ -6,7 +6,7 @@ from random import Random
 from types import coroutine
 from typing import TYPE_CHECKING, Any, Final
 
-from qunfs.delegation.holder import Holder
+from qunfs.client.delegation.holder import Holder
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import BUFFERS, Client, Completion
 from qunfs.protocol.model.operation import Call

@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from qunfs.delegation.caching_client import Mode
-from qunfs.delegation.holder import TAKE_AFTER, Holder
-from qunfs.delegation.object_copies import split_report
-from qunfs.delegation.write_back_queue import Backlog
+from qunfs.client.delegation.caching_client import Mode
+from qunfs.client.delegation.holder import TAKE_AFTER, Holder
+from qunfs.client.delegation.object_copies import split_report
+from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, fattr3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 import msgpack
 
 from qunfs.admin.salvage import Origin, dated, origin_of
-from qunfs.dump.salvage import pieces_of
-from qunfs.dump.version_choice import Disk, Offer, Version, VersionChooser
+from qunfs.maintenance.dump.salvage import pieces_of
+from qunfs.maintenance.dump.version_choice import Disk, Offer, Version, VersionChooser
 from qunfs.protocol.model.history import ZERO, Candidate, LogicalTimestamp, method, parse_candidate_untrusted
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore

@@ -7,7 +7,8 @@ from typing import Any, Final
 import trio
 from trio.testing import MockClock
 
-from qunfs.mirror.copy_progress import CopyProgress
+from qunfs.maintenance.mirror.copy_progress import CopyProgress
+from qunfs.maintenance.resize.objects import ObjectMover
 from qunfs.objects.ids import ATTRIBUTES_TYPE
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.recheck import CachedAnswer
@@ -20,7 +21,6 @@ from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
-from qunfs.resize.objects import ObjectMover
 from tests.simulation.files import CRED
 from tests.simulation.resizes_files import two_files
 from tests.simulation.resizes_ledgers import reading

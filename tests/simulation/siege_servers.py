@@ -2,7 +2,7 @@
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from qunfs.adversary.lies import damaged
+from qunfs.bench.adversary.lies import damaged
 from qunfs.protocol.model.history import ZERO_HISTORY, Candidate, LogicalTimestamp, ReplicaHistory, barrier, method
 from qunfs.protocol.model.in_flight import PING_OBJECT
 from qunfs.protocol.model.messages import Culled, Query, Reply, Shown, Status, ToServer, Update, UpdateReply

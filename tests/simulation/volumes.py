@@ -10,7 +10,7 @@ from functools import partial
 from random import Random
 from typing import Any, Final
 
-from qunfs.adversary.lies import objects_of
+from qunfs.bench.adversary.lies import objects_of
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3

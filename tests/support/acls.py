@@ -2,9 +2,9 @@
 
 import struct
 
+from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
-from qunfs.scan.walk import SUPERUSER
 
 ACCESS, DEFAULT = b"system.posix_acl_access", b"system.posix_acl_default"
 NO_ID = 0xFFFF_FFFF

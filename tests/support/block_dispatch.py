@@ -5,11 +5,11 @@ import itertools
 import random
 from collections import Counter
 
-from qunfs.blocks import messages
-from qunfs.blocks.dispatcher import Dispatcher
-from qunfs.blocks.messages import GET, PUT, QUESTION, Status
-from qunfs.blocks.placing import preference
-from qunfs.blocks.request_queue import BlockJob
+from qunfs.client.blocks.dispatcher import Dispatcher
+from qunfs.client.blocks.request_queue import BlockJob
+from qunfs.net.blocks import messages
+from qunfs.net.blocks.messages import GET, PUT, QUESTION, Status
+from qunfs.net.blocks.placing import preference
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.quorum import threshold
 

@@ -3,8 +3,8 @@
 import heapq
 from collections import Counter, defaultdict, deque
 
-from qunfs.blocks import messages
-from qunfs.blocks.messages import QUESTION
+from qunfs.net.blocks import messages
+from qunfs.net.blocks.messages import QUESTION
 from tests.support.block_dispatch import SimulatedDispatch
 
 MBIT = 125_000

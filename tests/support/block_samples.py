@@ -3,7 +3,7 @@
 import os
 import random
 
-from qunfs.blocks.names import name_of
+from qunfs.net.blocks.names import name_of
 
 SEEDS = range(int(os.environ.get("QUNFS_BLOCK_SEEDS", "6")))
 IDENTITY = bytes(16)

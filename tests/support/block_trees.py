@@ -1,10 +1,10 @@
 """Helpers that open and collect the block trees of simulated mounts."""
 
-from qunfs.blocks import tree
-from qunfs.blocks.cache import BlockCache
-from qunfs.blocks.draft import ContentsVersion, FileDraft
-from qunfs.blocks.encrypted_store import EncryptedStore
-from qunfs.blocks.names import HOLE
+from qunfs.client.blocks import tree
+from qunfs.client.blocks.cache import BlockCache
+from qunfs.client.blocks.draft import ContentsVersion, FileDraft
+from qunfs.client.blocks.encrypted_store import EncryptedStore
+from qunfs.net.blocks.names import HOLE
 from tests.support.file_layers import SEAL
 
 

@@ -14,11 +14,11 @@ import trio
 
 from qunfs import cluster
 from qunfs.bench import system
-from qunfs.block_server.supervisor import require_running
+from qunfs.client.driver.registers import open_registers
 from qunfs.cluster import Cluster
 from qunfs.cluster.config_updates import add_client
-from qunfs.driver.registers import open_registers
 from qunfs.host import mounts, processes
+from qunfs.server.blocks.supervisor import require_running
 from tests.support.commands import run_here
 from tests.support.programs import done, qunfs, skip_without_fuse
 

@@ -9,6 +9,7 @@ import pytest
 from typer.main import get_command
 from typer.testing import CliRunner
 
+from qunfs.cli import main
 from qunfs.cli.program import program
 from qunfs.cluster import Cluster
 from qunfs.host import processes
@@ -17,6 +18,12 @@ from tests.support.other_clock import AHEAD_S
 ROOT = Path(__file__).parents[2]
 PATIENCE_S = 90.0
 ASYNC = ["--durability", "async"]
+
+
+@pytest.fixture(autouse=True)
+def default_garbage_collector(monkeypatch):
+    """Keep a command that runs in pytest's process from scanning its whole heap and retuning it for later tests."""
+    monkeypatch.setattr(main, "collect_rarely", lambda: None)
 
 
 def here(*words: object) -> tuple[int, str]:

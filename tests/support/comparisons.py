@@ -1,9 +1,9 @@
 """Made-up comparisons of fault levels."""
 
+from qunfs.bench.commands import report
 from qunfs.bench.harness.result_format import document
 from qunfs.bench.report import levels
 from qunfs.bench.report.html_page import page
-from qunfs.cli.bench import report
 from tests.support.bench_results import record
 
 POSTMARK_PER_S = {

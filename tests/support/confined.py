@@ -8,8 +8,8 @@ from qunfs.nfs.types import sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import FIRST_COUNTER, ROOT, new_private_id, type_of
+from qunfs.objects.own_type_ids import OWN_TYPE, is_own
 from qunfs.objects.state import ATTRIBUTES_ROW, unpack_attributes
-from qunfs.own_types.ids import OWN_TYPE, is_own
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object, new_lease

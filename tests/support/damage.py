@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from qunfs.fsck.check import Check
-from qunfs.fsck.findings import Report
+from qunfs.maintenance.fsck.check import Check
+from qunfs.maintenance.fsck.findings import Report
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects import REGISTRY

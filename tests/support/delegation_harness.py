@@ -5,9 +5,9 @@ from random import Random
 import msgpack
 import pytest
 
-from qunfs.delegation.caching_client import Mode
-from qunfs.delegation.holder import Holder
-from qunfs.delegation.write_back_queue import Backlog
+from qunfs.client.delegation.caching_client import Mode
+from qunfs.client.delegation.holder import Holder
+from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.nfs.calls import Reply, parse_answer
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows

@@ -5,9 +5,9 @@ import random
 
 import pytest
 
-from qunfs.dump.loading import Load
-from qunfs.dump.taking import Dump
-from qunfs.dump.writing import DumpStats
+from qunfs.maintenance.dump.loading import Load
+from qunfs.maintenance.dump.taking import Dump
+from qunfs.maintenance.dump.writing import DumpStats
 from qunfs.nfs.types import ftype3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from qunfs.blocks.names import BLOCK_BYTES
+from qunfs.net.blocks.names import BLOCK_BYTES
 
 
 def write_in_place(fd: int, data: bytes, offset: int) -> None:

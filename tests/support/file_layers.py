@@ -10,19 +10,19 @@ from types import SimpleNamespace
 import pytest
 import trio
 
-from qunfs.blocks.encrypted_store import EncryptedStore
-from qunfs.blocks.encryption import ContentsCipher
+from qunfs.client.blocks.encrypted_store import EncryptedStore
+from qunfs.client.blocks.encryption import ContentsCipher
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.files import FileTable
+from qunfs.client.vfs.inodes import Inodes
+from qunfs.client.vfs.layer import FileLayer
+from qunfs.client.vfs.replication import RunningBlockAccess
+from qunfs.client.vfs.write_errors import UnsavedFileList
 from qunfs.fuse_client.page_cache import KernelCaches
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.operation import Credentials
-from qunfs.vfs.content_store import ContentStore
-from qunfs.vfs.files import FileTable
-from qunfs.vfs.inodes import Inodes
-from qunfs.vfs.layer import FileLayer
-from qunfs.vfs.replication import RunningBlockAccess
-from qunfs.vfs.write_errors import UnsavedFileList
 from tests.support.served_namespace import new_core
 
 SEAL = ContentsCipher(bytes(range(32)))

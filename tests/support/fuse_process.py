@@ -18,11 +18,11 @@ from pathlib import Path
 import trio
 
 from qunfs.base.garbage_collection import collect_rarely
+from qunfs.client.vfs.inodes import Inodes
 from qunfs.fuse_client import operations
 from qunfs.fuse_client.mount import MountOptions, serve
 from qunfs.nfs.service import MetadataService
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.inodes import Inodes
 from tests.support.served_namespace import SERVERS, RemoteQu, new_core
 
 

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-SEPARATE: Final = ("tests/system/apps/test_cpython.py", "tests/cli/bench/test_commands.py")
+SEPARATE: Final = ("tests/system/apps/test_cpython.py", "tests/bench/commands/test_commands.py")
 """Files with slow tests that share no state, so xdist may give each test to a different worker."""
 
 
@@ -13,4 +13,6 @@ def group_of(nodeid: str) -> str:
         return nodeid
     if file.startswith("tests/system/posix/"):  # All tests that run on the same file system share it.
         return next((f"posix {place}" for place in ("mount", "replicated") if f"[{place}" in test), "posix plain")
-    return "tests/upkeep/" if file.startswith("tests/upkeep/") else file  # The upkeep test files share one cluster.
+    return (
+        "tests/maintenance/upkeep/" if file.startswith("tests/maintenance/upkeep/") else file
+    )  # The upkeep test files share one cluster.

@@ -3,12 +3,19 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
-from qunfs.blocks.messages import CatalogRow, Usage
-from qunfs.health.replicas import ClusterStatus
-from qunfs.health.view import BlockServerStatus, ClusterView, ProbeResult, PublishedRecords, ResizeProgress, ResizeStage
+from qunfs.admin.health.replicas import ClusterStatus
+from qunfs.admin.health.view import (
+    BlockServerStatus,
+    ClusterView,
+    ProbeResult,
+    PublishedRecords,
+    ResizeProgress,
+    ResizeStage,
+)
 from qunfs.host import disks
-from qunfs.snapshots.catalog import CatalogEntry
-from qunfs.upkeep.schedule import JobRecord
+from qunfs.maintenance.snapshots.catalog import CatalogEntry
+from qunfs.maintenance.upkeep.schedule import JobRecord
+from qunfs.net.blocks.messages import CatalogRow, Usage
 
 NOW, DAY = 4_000_000_000, 86400
 FULL = Usage(0, 0, 0, 0, 1 << 40, {})

@@ -13,30 +13,30 @@ from typing import Any, Final
 import pytest
 import trio
 
-from qunfs.block_server import index, pins
-from qunfs.block_server.request_handler import Answer, RequestHandler
-from qunfs.block_server.store import BlockStore
-from qunfs.blocks import messages, placing
-from qunfs.blocks.client import BlockClient
-from qunfs.blocks.encryption import ContentsCipher
-from qunfs.blocks.messages import GET, PUT, QUESTION, CatalogRow, Request, Status, Verb
-from qunfs.blocks.names import name_of
-from qunfs.blocks.request_queue import BlockJob
+from qunfs.client.blocks.client import BlockClient
+from qunfs.client.blocks.encryption import ContentsCipher
+from qunfs.client.blocks.request_queue import BlockJob
+from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
-from qunfs.driver.client import QuClient
+from qunfs.maintenance.snapshots.catalog import FORMAT, Catalog, Snapshot, SnapshotHeader
+from qunfs.maintenance.snapshots.scrubbing import scrub_all
+from qunfs.maintenance.snapshots.table import ID_BYTES, TableBuilder
+from qunfs.maintenance.snapshots.taking import SnapshotCreator
+from qunfs.maintenance.upkeep.inventory import BlockInventory
+from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
+from qunfs.maintenance.upkeep.scrubbing import ScrubResult
+from qunfs.maintenance.upkeep.server_group import BlockServerGroup
+from qunfs.net.blocks import messages, placing
+from qunfs.net.blocks.messages import GET, PUT, QUESTION, CatalogRow, Request, Status, Verb
+from qunfs.net.blocks.names import name_of
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import state
 from qunfs.objects.codes import ftype3
 from qunfs.objects.ids import ROOT, is_directory, new_id
 from qunfs.protocol.model.evidence import Finding
-from qunfs.snapshots.catalog import FORMAT, Catalog, Snapshot, SnapshotHeader
-from qunfs.snapshots.scrubbing import scrub_all
-from qunfs.snapshots.table import ID_BYTES, TableBuilder
-from qunfs.snapshots.taking import SnapshotCreator
-from qunfs.upkeep.inventory import BlockInventory
-from qunfs.upkeep.reference_scan import ReferenceScan
-from qunfs.upkeep.scrubbing import ScrubResult
-from qunfs.upkeep.server_group import BlockServerGroup
+from qunfs.server.blocks import index, pins
+from qunfs.server.blocks.request_handler import Answer, RequestHandler
+from qunfs.server.blocks.store import BlockStore
 from tests.support.upkeep_cluster import User
 
 DAY_S: Final = 86400

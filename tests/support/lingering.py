@@ -22,13 +22,13 @@ OBSERVES = "TEST_OBSERVES"
 if __name__ == "__main__":
     del sys.argv[0]  # the word "qunfs" follows, by which ``qunfs umount`` finds the process
     with (
-        patch("qunfs.delegation.write_back_sender.GATHER_S", 3600.0),
+        patch("qunfs.client.delegation.write_back_sender.GATHER_S", 3600.0),
         patch(
-            "qunfs.delegation.write_back_sender.DRAIN_S", 3600.0
+            "qunfs.client.delegation.write_back_sender.DRAIN_S", 3600.0
         ),  # or a busy machine's slow chains would stop the gathering
-        patch("qunfs.delegation.lease_lifecycle.PAUSE_FIRST_S", 0.0),
-        patch("qunfs.delegation.lease_lifecycle.UPDATES_BEFORE", 1),
-        patch.multiple("qunfs.delegation.lease_lifecycle", THROUGH_FIRST=1, THROUGH_MAX=1),
+        patch("qunfs.client.delegation.lease_lifecycle.PAUSE_FIRST_S", 0.0),
+        patch("qunfs.client.delegation.lease_lifecycle.UPDATES_BEFORE", 1),
+        patch.multiple("qunfs.client.delegation.lease_lifecycle", THROUGH_FIRST=1, THROUGH_MAX=1),
         patch("qunfs.daemons.client_process.RECORD_SECONDS", 0.1),
         patch("qunfs.protocol.model.operation.AGO_MAX_NS", int(os.environ.get(AGO_MAX, AGO_MAX_NS))),
         patch("qunfs.fuse_client.prefetch.FAR_S", 0.0) if FAR in os.environ else nullcontext(),

@@ -87,7 +87,9 @@ class NfsCluster:
 
     def start_liar(self) -> None:
         """In the place of the killed replica."""
-        processes.start_and_wait(self.cluster, [LIAR], ["--kind", "wrong-answers"], module="qunfs.adversary.malevolent")
+        processes.start_and_wait(
+            self.cluster, [LIAR], ["--kind", "wrong-answers"], module="qunfs.bench.adversary.malevolent"
+        )
 
     def until_lied_to(self, work: Callable[[int], object]) -> None:
         """Work until the server has proof of a lie: it takes a while to ask a replica again that was away."""

@@ -14,7 +14,7 @@ from tests.support.commands import PATIENCE_S, ROOT
 from tests.support.programs import eventually
 
 PROGRAMS = ROOT / "build/prometheus"
-MONITORING = ROOT / "qunfs/deploy/monitoring"
+MONITORING = ROOT / "qunfs/admin/deploy/monitoring"
 
 
 def get(address: str, path: str = "/metrics") -> tuple[int, str]:

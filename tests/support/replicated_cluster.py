@@ -7,8 +7,8 @@ import signal
 import subprocess
 from pathlib import Path
 
-from qunfs.block_server.supervisor import block_pid, require_running
 from qunfs.host import mounts, processes
+from qunfs.server.blocks.supervisor import block_pid, require_running
 from tests.support.clusters import temporary_replicas
 from tests.support.commands import run_here
 from tests.support.programs import QUNFS, skip_without_fuse, stopped

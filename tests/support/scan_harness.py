@@ -8,10 +8,13 @@ from types import SimpleNamespace
 import trio
 
 from qunfs.admin.rebuild import LOOK_S, await_ready
-from qunfs.dump.taking import Dump
-from qunfs.dump.writing import DumpStats
-from qunfs.fsck.check import Check
-from qunfs.fsck.findings import Report
+from qunfs.maintenance.dump.taking import Dump
+from qunfs.maintenance.dump.writing import DumpStats
+from qunfs.maintenance.fsck.check import Check
+from qunfs.maintenance.fsck.findings import Report
+from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.maintenance.upkeep.inventory import BlockInventory
+from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects import REGISTRY
@@ -28,9 +31,6 @@ from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin, Replica
-from qunfs.scan.walk import SUPERUSER
-from qunfs.upkeep.inventory import BlockInventory
-from qunfs.upkeep.reference_scan import ReferenceScan
 from tests.support.harness import Harness
 from tests.support.simulated_clock import WALL_ORIGIN_NS
 

@@ -12,17 +12,17 @@ import trio
 
 from qunfs import cluster
 from qunfs.admin.contents import open_catalog
-from qunfs.block_server.supervisor import block_pid
-from qunfs.blocks.draft import ContentsVersion, FileDraft
-from qunfs.blocks.encrypted_store import EncryptedStore
+from qunfs.client.blocks.draft import ContentsVersion, FileDraft
+from qunfs.client.blocks.encrypted_store import EncryptedStore
 from qunfs.cluster import config_updates
+from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.maintenance.snapshots.catalog import choose
+from qunfs.maintenance.snapshots.tree_diff import SubtreeCopy
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ftype3, sattr3
 from qunfs.objects.acl import as_xattrs
 from qunfs.objects.ids import ROOT
-from qunfs.scan.walk import SUPERUSER
-from qunfs.snapshots.catalog import choose
-from qunfs.snapshots.tree_diff import SubtreeCopy
+from qunfs.server.blocks.supervisor import block_pid
 from tests.support.clusters import temporary_replicas
 from tests.support.programs import eventually
 from tests.support.upkeep_cluster import UpkeepCluster, User

@@ -14,26 +14,26 @@ import trio
 from typer.testing import CliRunner
 
 from qunfs.admin.contents import surveying
-from qunfs.adversary.lying_blocks import lying
-from qunfs.block_server.supervisor import require_running
-from qunfs.blocks.client import BlockClient
-from qunfs.blocks.draft import ContentsVersion, FileDraft
-from qunfs.blocks.encrypted_store import EncryptedStore
-from qunfs.blocks.names import BLOCK_BYTES
+from qunfs.admin.health import direct_queries
+from qunfs.bench.adversary.lying_blocks import lying
 from qunfs.cli.program import program
+from qunfs.client.blocks.client import BlockClient
+from qunfs.client.blocks.draft import ContentsVersion, FileDraft
+from qunfs.client.blocks.encrypted_store import EncryptedStore
+from qunfs.client.driver.client import open_client
+from qunfs.client.driver.registers import open_registers
 from qunfs.cluster import Cluster
-from qunfs.driver.client import open_client
-from qunfs.driver.registers import open_registers
-from qunfs.health import direct_queries
+from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.maintenance.upkeep import job_records
+from qunfs.maintenance.upkeep.garbage_collection import collect
+from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
+from qunfs.maintenance.upkeep.schedule import JobRecord
+from qunfs.net.blocks.names import BLOCK_BYTES
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, fattr3, nfsstat3, sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
-from qunfs.scan.walk import SUPERUSER
-from qunfs.upkeep import job_records
-from qunfs.upkeep.garbage_collection import collect
-from qunfs.upkeep.reference_scan import ReferenceScan
-from qunfs.upkeep.schedule import JobRecord
+from qunfs.server.blocks.supervisor import require_running
 
 
 @dataclass

@@ -12,8 +12,8 @@ from pathlib import Path
 from unittest.mock import patch
 
 from qunfs import cluster
+from qunfs.client.vfs.journal import NAME, JournalFile
 from qunfs.host import mounts, processes
-from qunfs.vfs.journal import NAME, JournalFile
 from tests.support.clusters import running
 from tests.support.fuse_mounts import REPOSITORY, is_mounted
 from tests.support.lingering import OBSERVES

@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from qunfs.locks.errors import LockLost
-from qunfs.locks.locker import Locker
-from qunfs.locks.ranges import Kind, Lock, covers, including, without
-from qunfs.locks.table import Request
+from qunfs.client.locks.errors import LockLost
+from qunfs.client.locks.locker import Locker
+from qunfs.client.locks.ranges import Kind, Lock, covers, including, without
+from qunfs.client.locks.table import Request
 from qunfs.nfsd.locks.owners import LockSelector, Quota, QuotaExceeded, address_of, is_selected
 from qunfs.nfsd.rpc import Address
 from qunfs.protocol.model.operation import Credentials

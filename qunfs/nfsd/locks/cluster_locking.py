@@ -9,12 +9,12 @@ from typing import Final
 
 import trio
 
-from qunfs.locks.fence import Fence
-from qunfs.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
+from qunfs.client.locks.fence import Fence
+from qunfs.client.locks.locker import PLACE_BYTES, RUN_BYTES, Locker
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.lock_coherence import TrioRuntime, running_locker
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.file_data import FileData
-from qunfs.vfs.content_store import ContentStore
-from qunfs.vfs.lock_coherence import TrioRuntime, running_locker
 
 MakeData = Callable[[MetadataService, ContentStore], FileData]
 

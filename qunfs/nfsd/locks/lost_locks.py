@@ -7,7 +7,7 @@ all changes by that user from that address fail until the lock is unlocked.
 from collections.abc import Sequence
 from typing import Final
 
-from qunfs.locks.ranges import Lock, without
+from qunfs.client.locks.ranges import Lock, without
 from qunfs.nfsd.locks.owners import LockSelector, Quota, address_of, is_selected
 from qunfs.nfsd.rpc import Address
 

@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from qunfs.locks.ranges import Lock, without
+from qunfs.client.locks.ranges import Lock, without
 from qunfs.nfsd.locks.callbacks import NO_LOCKD, Callbacks
 from qunfs.nfsd.locks.monitor_list import BootId, MonitorList
 from qunfs.nfsd.locks.owners import AddressPair

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from qunfs.base.paths import read_small, sync_directory
+from qunfs.client.locks.ranges import Lock
+from qunfs.client.vfs.store_ownership import LOCK_CLIENTS
 from qunfs.cluster.keys import replace
-from qunfs.locks.ranges import Lock
 from qunfs.nfsd.locks.owners import AddressPair, Host, LockOrigin, Owner, Quota, origin_of, owner_of
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.store_ownership import LOCK_CLIENTS
 
 log = logging.getLogger("qunfs.nfs")
 

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable
 from typing import NamedTuple, cast
 
-from qunfs.locks.ranges import Lock
+from qunfs.client.locks.ranges import Lock
 from qunfs.nfsd.rpc import Address
 
 

@@ -4,7 +4,7 @@ from enum import IntEnum
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from qunfs.locks.ranges import END, Kind, Lock
+from qunfs.client.locks.ranges import END, Kind, Lock
 from qunfs.nfsd.locks.owners import Host, LockOrigin, Owner
 from qunfs.nfsd.rpc import RpcCall
 from qunfs.nfsd.xdr import hyper, opaque, uints

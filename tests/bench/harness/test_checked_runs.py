@@ -12,7 +12,7 @@ from qunfs.bench.harness.checked_runs import RequestsFailed, checked_run
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.rounds import blamed_on
 from qunfs.bench.system import temporary_replicas
-from qunfs.blocks.client import BlockClient
+from qunfs.client.blocks.client import BlockClient
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import needs_fuse
 

@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from qunfs.bench.commands import report
 from qunfs.bench.harness.cpu_usage import CpuSample
 from qunfs.bench.harness.result_format import as_text, document, read_all
 from qunfs.bench.harness.runs import MeasurementInterval, ResourceSample, Timing
@@ -18,7 +19,6 @@ from qunfs.bench.levels.faults import FaultHadNoEffect
 from qunfs.bench.report import conclusions, html_page, levels, plots
 from qunfs.bench.report.html_page import page
 from qunfs.bench.workloads.postmark import postmark_trace, transaction_latency
-from qunfs.cli.bench import report
 from qunfs.protocol.model.errors import LocalError
 from tests.support.bench_results import record
 from tests.support.comparisons import both_views, comparison, measured, table_of

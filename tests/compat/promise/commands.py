@@ -22,7 +22,7 @@ MOUNT_VALUES = {
     float: ["=0", "=0.5", "=86400"],
     str: ["=9100", "=[::1]:9100"],
 }
-MOUNT_DEFAULTS = {"timeo": "qunfs.daemons.mount_options:TIMEO", "cache_mb": "qunfs.blocks.cache:DISK_BYTES"}
+MOUNT_DEFAULTS = {"timeo": "qunfs.daemons.mount_options:TIMEO", "cache_mb": "qunfs.client.blocks.cache:DISK_BYTES"}
 MOUNT_WORDS = (
     "rw exec atime hard defaults default_permissions _netdev nofail comment=a silent loud x-systemd.automount auto "
     "noauto user users nouser owner group suid nosuid dev nodev diratime nodiratime relatime norelatime strictatime "

@@ -7,6 +7,8 @@ keys that a release wrote side by side must still be written by one module, whic
 import ast
 from functools import cache
 
+from tests.support.sources import python_files
+
 WRITERS = {"cli", "bench"}
 TAKING_KEYS = {"dict", "document", "print_json", "record"}
 """Functions whose keyword arguments become keys."""
@@ -26,7 +28,7 @@ def described(tree):
 
 
 def breaks(old, tree):
-    modules = [_written_in(file.read_text()) for file in _files(tree)]
+    modules = [_written_in(file.read_text()) for file in python_files(tree)]
     for place, keys in old.items():
         if lost := min((sorted(set(keys) - written) for written in modules), key=len):
             yield f"{place}: without {lost}"
@@ -38,12 +40,8 @@ def _written_in(source):
     return {key for node in ast.walk(ast.parse(source)) for key in _written_by(node)}
 
 
-def _files(tree):
-    return sorted((tree / "qunfs").rglob("*.py"))
-
-
 def _modules(tree):
-    for file in _files(tree):
+    for file in python_files(tree):
         yield file.relative_to(tree), ast.parse(file.read_text())
 
 

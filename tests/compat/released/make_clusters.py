@@ -69,7 +69,7 @@ OPTIONS = ("--durability", "async", "--listen", "127.0.0.1")
 WRITE_REGISTERS = """
 import sys, trio
 from qunfs import cluster
-from qunfs.driver.registers import open_registers
+from qunfs.client.driver.registers import open_registers
 from qunfs.registers import variants
 
 async def main(directory, variant, value):
@@ -81,7 +81,7 @@ trio.run(main, *sys.argv[1:])
 """
 REQUIRE_UNSENT = """
 import pathlib, sys
-from qunfs.vfs.journal import JournalFile
+from qunfs.client.vfs.journal import JournalFile
 
 assert len(JournalFile(pathlib.Path(sys.argv[1])).backlog().entries) >= 9, "the mount has sent its updates"
 """
@@ -96,8 +96,8 @@ monitor_list.MonitorList(pathlib.Path(sys.argv[1]), Quota("hosts", 9, 9)).add(ho
 INTERRUPT_SCRUB = """
 import os, sys, trio, types
 from qunfs import cluster
-from qunfs.driver.registers import open_registers
-from qunfs.upkeep import job_progress
+from qunfs.client.driver.registers import open_registers
+from qunfs.maintenance.upkeep import job_progress
 
 async def main():
     async with open_registers(cluster.load(sys.argv[1])) as registers:

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
+from qunfs.client.vfs.power_cuts import boot_id
 from qunfs.protocol.model.protocol_numbers import OLDEST
-from qunfs.vfs.power_cuts import boot_id
 from tests.support import clusters, other_clock
 from tests.support.commands import run_here
 

@@ -16,13 +16,13 @@ import trio
 
 from qunfs import cluster
 from qunfs.admin import membership_changes
-from qunfs.driver.registers import open_registers
+from qunfs.client.driver.registers import open_registers
+from qunfs.client.vfs.journal import JournalFile
+from qunfs.client.vfs.power_cuts import PowerCuts
 from qunfs.nfsd.locks.monitor_list import MonitorList
 from qunfs.nfsd.locks.owners import Host, Quota
 from qunfs.protocol.client import holder_timeout
 from qunfs.registers import variants
-from qunfs.vfs.journal import JournalFile
-from qunfs.vfs.power_cuts import PowerCuts
 from tests.compat.released.looking import behind, nfs_server, tree
 from tests.compat.released.opening import mounted, move_ports, soon_after, undo_restart, unpack, upgrade
 from tests.support.clusters import up

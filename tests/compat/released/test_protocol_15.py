@@ -9,8 +9,8 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.driver.registers import open_registers
-from qunfs.upkeep import job_progress
+from qunfs.client.driver.registers import open_registers
+from qunfs.maintenance.upkeep import job_progress
 from tests.compat.released.opening import move_ports, unpack, upgrade
 from tests.support.clusters import started
 from tests.support.commands import told

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.blocks import tree
-from qunfs.blocks.draft import ContentsVersion
-from qunfs.blocks.names import name_of
+from qunfs.client.blocks import tree
+from qunfs.client.blocks.draft import ContentsVersion
+from qunfs.net.blocks.names import name_of
 from tests.compat.released.tree_writes import COMMITS, FAR, LENGTH
 from tests.support.block_trees import alive, opened
 from tests.support.file_layers import Blocks

@@ -1,6 +1,6 @@
 """The writes that ``make_trees.py`` has made, and that ``test_trees.py`` expects to read."""
 
-from qunfs.blocks.names import BLOCK_BYTES
+from qunfs.net.blocks.names import BLOCK_BYTES
 
 FAR = 300 * BLOCK_BYTES
 """In a tree with two levels of nodes."""

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from qunfs.native import BUILDS, ROOT
 from tests.support.programs import qunfs
+from tests.support.sources import LINKED
 
 ARCHIVE = Path(__file__).with_name("previous.tar.xz")
 SAME_BYTES = Path(__file__).with_name("same_bytes.txt")
@@ -92,11 +93,14 @@ def _named(folder, name):
 
 
 def _freeze(commit):
-    """Archive the package of a commit without times and owners, so that the same source gives the same bytes."""
-    exported = subprocess.check_output(["git", "archive", commit, "qunfs"], cwd=ROOT)
+    """Archive the package of a commit without times and owners, so that the same source gives the same bytes.
+
+    The folders that it links to take the place of the links.
+    """
+    exported = subprocess.check_output(["git", "archive", commit, "qunfs", *LINKED], cwd=ROOT)
     with tarfile.open(fileobj=io.BytesIO(exported)) as source, tarfile.open(ARCHIVE, "w:xz") as archive:
         for member in filter(tarfile.TarInfo.isfile, source):
-            entry = tarfile.TarInfo(member.name)
+            entry = tarfile.TarInfo(f"qunfs/{member.name.removeprefix('qunfs/')}")
             entry.size = member.size
             archive.addfile(entry, source.extractfile(member))
     SAME_BYTES.write_text("".join(line for line in SAME_BYTES.read_text().splitlines(True) if line.startswith("#")))

@@ -26,6 +26,7 @@ from tests.compat.rolling import releases
 from tests.compat.rolling.releases import SAME_BYTES, THIS
 from tests.support.harness import Harness, Process, appending
 from tests.support.method_outcomes import ARGUMENTS, outcomes
+from tests.support.sources import python_files
 
 pytestmark = pytest.mark.full
 
@@ -34,57 +35,102 @@ REMEDY = "put the change behind a new protocol, as docs/internals/testing.md say
 RECORDED = (
     "nfs",
     "objects",
-    "delegation",
-    "locks",
-    "dump",
-    "fsck",
-    "resize/test_objects.py",
-    *("scan", "protocol/model/test_private_ids.py"),
+    "client/delegation",
+    "client/locks",
+    "maintenance/dump",
+    "maintenance/fsck",
+    "maintenance/resize/test_objects.py",
+    "maintenance/scan",
+    "protocol/model/test_private_ids.py",
     *(f"protocol/client/test_{one}.py" for one in ("recheck", "recheck_with_liars")),
     *(f"protocol/replica/test_{one}.py" for one in ("abandoned_record_limit", "duplicate_requests")),
     "compat/rolling/test_promise.py::test_arguments_of_all_kinds_reach_every_method",
 )
 """The medium tier of these runs while calls are recorded."""
-NOT_RECORDED = ("fsck/test_cluster.py", "locks/test_mounts.py", "locks/test_ranges.py")
+NOT_RECORDED = ("maintenance/fsck/test_cluster.py", "client/locks/test_mounts.py", "client/locks/test_ranges.py")
 """Files among those that are slow, or make their calls in other processes."""
 REPETITIVE = (
-    *("delegation/test_write_back_queue.py", "dump/test_lines.py", "locks/test_removed.py"),
-    *("nfs/test_cost.py", "nfs/test_round_trips.py"),
+    "client/delegation/test_write_back_queue.py",
+    "maintenance/dump/test_lines.py",
+    "client/locks/test_removed.py",
+    "nfs/test_cost.py",
+    "nfs/test_round_trips.py",
 )
 """Slow files whose calls reach no branch and no result code that the others miss."""
 DEFINES_BYTES = re.compile(r"Struct\(|struct\.pack|^_?(\w+_)?(FORMAT|MAGIC)\b|CREATE TABLE", re.MULTILINE)
 ALSO = (
-    *("blocks/names", "blocks/encryption", "block_server/losses", "cluster/history"),
-    *("net/handshake", "net/version_negotiation"),
-    *("protocol/model/packing", "protocol/model/private_ids", "protocol/store/idle_compression"),
-    *("objects/genesis", "snapshots/table", "upkeep/notices", "upkeep/job_records"),
-    *("nfsd/handles", "nfsd/locks/monitor_list", "delegation/write_back_queue", "delegation/commit_timestamps"),
-    *("own_types/execution", "own_types/values", "own_types/ids"),
+    "net/blocks/names",
+    "client/blocks/encryption",
+    "server/blocks/losses",
+    "cluster/history",
+    "net/handshake",
+    "net/version_negotiation",
+    "protocol/model/packing",
+    "protocol/model/private_ids",
+    "protocol/store/idle_compression",
+    "objects/genesis",
+    "maintenance/snapshots/table",
+    "maintenance/upkeep/notices",
+    "maintenance/upkeep/job_records",
+    "nfsd/handles",
+    "nfsd/locks/monitor_list",
+    "client/delegation/write_back_queue",
+    "client/delegation/commit_timestamps",
+    "api/own_types/execution",
+    "api/own_types/values",
+    "objects/own_type_ids",
     *(f"protocol/replica/{one}" for one in ("startup", "abandoned_record_limit", "rebuild_rule", "queries")),
     "protocol/replica/object_sync",
-    *("protocol/replica/state_machine", "nfsd/reply_cache", "locks/locker", "host/mounts", "host/reloading"),
-    *("upkeep/mount_heartbeats", "upkeep/garbage_collection", "upkeep/scrubbing", "cluster/tables"),
+    "protocol/replica/state_machine",
+    "nfsd/reply_cache",
+    "client/locks/locker",
+    "host/mounts",
+    "host/reloading",
+    "maintenance/upkeep/mount_heartbeats",
+    "maintenance/upkeep/garbage_collection",
+    "maintenance/upkeep/scrubbing",
+    "cluster/tables",
 )
 """These define formats without the usual signs."""
 NOT_OURS = (
     "bench/",
     "cli/",
-    "compat/",
     "fuse_client/",
     "nfsd/",
     "net/tcp",
     "net/unix_sockets",
-    "scan/",
-    "upkeep/inventory",
+    "maintenance/scan/",
+    "maintenance/upkeep/inventory",
 )
 """These have the kernel's formats, those of NFS, and temporary files."""
+MOVED = {
+    "blocks/malloc_tuning": "base/malloc_tuning",
+    **{f"blocks/{name}": f"net/blocks/{name}" for name in ("messages", "names", "placing")},
+    "own_types/ids": "objects/own_type_ids",
+    "own_types/": "api/own_types/",
+    "block_server/": "server/blocks/",
+    "adversary/": "bench/adversary/",
+    **{f"{name}/": f"admin/{name}/" for name in ("health", "metrics", "deploy")},
+    **{f"{name}/": f"client/{name}/" for name in ("driver", "delegation", "locks", "blocks", "vfs")},
+    **{
+        f"{name}/": f"maintenance/{name}/"
+        for name in ("scan", "mirror", "dump", "fsck", "upkeep", "snapshots", "resize")
+    },
+}
+"""The beginnings of paths in the previous release, and what they are now.  The first that matches counts."""
+
+
+def name_today(name):
+    old = next((old for old in MOVED if name.startswith(old)), "")
+    return MOVED.get(old, "") + name.removeprefix(old)
 
 
 def code_of_formats(release):
     """Return a digest of each file that defines a message or a stored format, without its comments and imports."""
     found = {}
-    for path in sorted((release.folder / "qunfs").rglob("*.py")):
-        name, text = str(path.relative_to(release.folder / "qunfs").with_suffix("")), path.read_text()
+    for path in python_files(release.folder):
+        name = name_today(str(path.relative_to(release.folder / "qunfs").with_suffix("")))
+        text = path.read_text()
         if name in ALSO or (DEFINES_BYTES.search(text) and not name.startswith(NOT_OURS)):
             found[name] = _digest(text)
     return found
@@ -127,12 +173,16 @@ def test_no_format_changes_without_a_new_protocol(previous):
 
 def test_a_changed_format_is_noticed_and_a_changed_comment_is_not(tmp_path):
     changed = releases.copy(tmp_path)
-    changed.edit("qunfs/blocks/messages.py", '"""The result code of a request."""', '"""A request ends so."""')
+    changed.edit("qunfs/net/blocks/messages.py", '"""The result code of a request."""', '"""A request ends so."""')
     assert not unchecked(THIS, changed)
-    changed.edit("qunfs/blocks/messages.py", "WRONG_NAME = 6", "WRONG_NAME = 7")
-    changed.edit("qunfs/vfs/journal.py", 'b"3 "', 'b"4 "')
+    changed.edit("qunfs/net/blocks/messages.py", "WRONG_NAME = 6", "WRONG_NAME = 7")
+    changed.edit("qunfs/client/vfs/journal.py", 'b"3 "', 'b"4 "')
     (tmp_path / "qunfs/server/new.py").write_text('ROW = Struct(">Q")\n')
-    assert [line.split()[0] for line in unchecked(THIS, changed)] == ["blocks/messages", "server/new", "vfs/journal"]
+    assert [line.split()[0] for line in unchecked(THIS, changed)] == [
+        "client/vfs/journal",
+        "net/blocks/messages",
+        "server/new",
+    ]
 
 
 @pytest.mark.quick

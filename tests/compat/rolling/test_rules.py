@@ -8,8 +8,8 @@ from types import SimpleNamespace
 import pytest
 
 from qunfs import cluster
-from qunfs.driver import client as driver
-from qunfs.driver.base import ClientNetworkDriver
+from qunfs.client.driver import client as driver
+from qunfs.client.driver.base import ClientNetworkDriver
 from qunfs.net import version_negotiation
 from qunfs.net.tls import Peer
 from qunfs.net.version_negotiation import PeerVersions, caller_untrusted, greeted_untrusted, greeting, name_to_call

@@ -17,9 +17,9 @@ from types import SimpleNamespace
 import pyfuse3
 import pytest
 
+from qunfs.client.locks.ranges import END
 from qunfs.fuse_client.attribute_requests import changes_of
 from qunfs.fuse_client.binding import hooks_library, session
-from qunfs.locks.ranges import END
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError

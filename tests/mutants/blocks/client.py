@@ -1,18 +1,18 @@
 """Broken block clients."""
 
-from qunfs.blocks import placing
-from qunfs.blocks._pacing import Pacer
-from qunfs.blocks._timing import Timing
-from qunfs.blocks.dispatcher import Dispatcher
-from qunfs.blocks.request_queue import RequestQueue
-from qunfs.upkeep.server_group import BlockServerGroup
+from qunfs.client.blocks._pacing import Pacer
+from qunfs.client.blocks._timing import Timing
+from qunfs.client.blocks.dispatcher import Dispatcher
+from qunfs.client.blocks.request_queue import RequestQueue
+from qunfs.maintenance.upkeep.server_group import BlockServerGroup
+from qunfs.net.blocks import placing
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/blocks.md, what a client does"
 LINKS = "docs/internals/blocks.md, slow links"
-TIMING = "tests/blocks/test_timing.py"
-TESTS = "tests/blocks/test_dispatcher.py"
+TIMING = "tests/client/blocks/test_timing.py"
+TESTS = "tests/client/blocks/test_dispatcher.py"
 
 
 @mutant("t+b+1 copies", WHERE, f"{TESTS}::test_blocks_go_where_they_belong_and_reads_are_spread")
@@ -99,7 +99,9 @@ def transfers_are_not_timed() -> None:
     returns(Timing.transferred, None)
 
 
-@mutant("uploads are paced", LINKS, "tests/blocks/test_pacing.py::test_an_upload_fills_the_link_but_not_its_buffer")
+@mutant(
+    "uploads are paced", LINKS, "tests/client/blocks/test_pacing.py::test_an_upload_fills_the_link_but_not_its_buffer"
+)
 def uploads_are_not_paced() -> None:
     """Every request waits behind the upload."""
     returns(Pacer.limit, float("inf"))
@@ -108,7 +110,7 @@ def uploads_are_not_paced() -> None:
 @mutant(
     "jobs allow for the link",
     LINKS,
-    "tests/upkeep/test_server_group.py::test_waiting_for_the_clients_own_link_is_no_lag",
+    "tests/maintenance/upkeep/test_server_group.py::test_waiting_for_the_clients_own_link_is_no_lag",
 )
 def jobs_blame_servers_for_the_link() -> None:
     """A scrub over a slow link leaves out the server that it repairs."""

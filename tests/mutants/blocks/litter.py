@@ -2,24 +2,24 @@
 
 from collections import Counter
 
+from qunfs.maintenance.scan import histories, lagging, object_lists, walk
+from qunfs.maintenance.scan.abandoned_records import AbandonedRecords
+from qunfs.maintenance.scan.object_lists import Census
+from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.objects.ids import is_file
 from qunfs.protocol.model.history import Kind
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 from qunfs.protocol.replica import full_disk
-from qunfs.scan import histories, lagging, object_lists, walk
-from qunfs.scan.abandoned_records import AbandonedRecords
-from qunfs.scan.object_lists import Census
-from qunfs.scan.walk import SUPERUSER
-from qunfs.upkeep.reference_scan import ReferenceScan
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, wrap
 
 LISTS = "docs/internals/protocol.md, Lists of objects"
 REST = "docs/internals/protocol.md, Settled objects"
 BLAME = "docs/internals/protocol.md, attributing abandoned records"
-CENSUS = "tests/scan/test_object_lists.py::test_"
-LITTER = "tests/scan/test_abandoned_records.py::test_"
-REVIVAL = "tests/upkeep/test_revival.py::test_"
+CENSUS = "tests/maintenance/scan/test_object_lists.py::test_"
+LITTER = "tests/maintenance/scan/test_abandoned_records.py::test_"
+REVIVAL = "tests/maintenance/upkeep/test_revival.py::test_"
 
 
 @mutant("lists go at the pace of a quorum", LISTS, f"{CENSUS}a_list_that_goes_on_for_ever_costs_two_pages_a_step")

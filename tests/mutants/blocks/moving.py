@@ -2,19 +2,19 @@
 
 import math
 
-from qunfs.block_server.pins import Pins
-from qunfs.block_server.store import BlockStore
-from qunfs.blocks.messages import BlockMetadata
-from qunfs.mirror import change_feed
+from qunfs.maintenance.mirror import change_feed
+from qunfs.maintenance.resize.blocks import BlockMover
+from qunfs.maintenance.upkeep.server_group import BlockServerGroup
+from qunfs.net.blocks.messages import BlockMetadata
 from qunfs.protocol.model.change_feed_pages import ChangeLog
-from qunfs.resize.blocks import BlockMover
-from qunfs.upkeep.server_group import BlockServerGroup
+from qunfs.server.blocks.pins import Pins
+from qunfs.server.blocks.store import BlockStore
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 COPYING = "docs/internals/resize.md, a pass"
 SAFE = "docs/internals/resize.md, why it is safe"
-TEST = "tests/resize/test_blocks.py::test_"
+TEST = "tests/maintenance/resize/test_blocks.py::test_"
 PIN_BETWEEN = f"{TEST}a_pin_that_is_made_or_extended_between_two_passes_arrives"
 DATES = f"{TEST}snapshots_keep_their_dates_and_takers_and_outlast_a_client_with_all_rights"
 

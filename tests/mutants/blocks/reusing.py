@@ -2,14 +2,14 @@
 
 from hashlib import sha256
 
-from qunfs.mirror import cache
-from qunfs.mirror.namespace import Mirror
-from qunfs.snapshots.taking import SnapshotCreator, _ReusableLeaf
+from qunfs.maintenance.mirror import cache
+from qunfs.maintenance.mirror.namespace import Mirror
+from qunfs.maintenance.snapshots.taking import SnapshotCreator, _ReusableLeaf
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
 TAKING = "docs/internals/snapshots.md, taking one"
-TEST = "tests/snapshots/test_taking.py::test_"
+TEST = "tests/maintenance/snapshots/test_taking.py::test_"
 AFTER = f"{TEST}earlier_pins_are_not_relied_on_after"
 
 

@@ -1,13 +1,13 @@
 """Broken pins, catalogs and reports of losses."""
 
-from qunfs.block_server import pins, process, request_handler, store
-from qunfs.block_server.folder import DataDirectory
-from qunfs.block_server.index import Index
-from qunfs.block_server.log import Log
-from qunfs.block_server.losses import LostDataRecord
-from qunfs.block_server.pins import Pins
-from qunfs.block_server.store import BlockStore
-from qunfs.snapshots import catalog, table
+from qunfs.maintenance.snapshots import catalog, table
+from qunfs.server.blocks import pins, process, request_handler, store
+from qunfs.server.blocks.folder import DataDirectory
+from qunfs.server.blocks.index import Index
+from qunfs.server.blocks.log import Log
+from qunfs.server.blocks.losses import LostDataRecord
+from qunfs.server.blocks.pins import Pins
+from qunfs.server.blocks.store import BlockStore
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -15,10 +15,10 @@ SERVER = "docs/internals/snapshots.md, what a block server does"
 SAFE = "docs/internals/snapshots.md, why that is safe"
 READING = "docs/internals/snapshots.md, reading and scrubbing"
 LOSS = "docs/internals/blocks.md, losses"
-PINS = "tests/block_server/test_pins.py::test_"
-LOSSES = "tests/block_server/test_losses.py::test_"
-LATEST = "tests/snapshots/test_latest.py::test_"
-CATALOG = "tests/snapshots/test_catalog.py::test_"
+PINS = "tests/server/blocks/test_pins.py::test_"
+LOSSES = "tests/server/blocks/test_losses.py::test_"
+LATEST = "tests/maintenance/snapshots/test_latest.py::test_"
+CATALOG = "tests/maintenance/snapshots/test_catalog.py::test_"
 
 
 @mutant("1: a pin keeps a block", SERVER, f"{PINS}a_pin_keeps_a_block_and_no_request_shortens_it")
@@ -140,7 +140,9 @@ def future_dates_are_believed() -> None:
 
 
 @mutant(
-    "no endless tables", READING, "tests/snapshots/test_table.py::test_a_node_that_is_named_twice_makes_a_table_forged"
+    "no endless tables",
+    READING,
+    "tests/maintenance/snapshots/test_table.py::test_a_node_that_is_named_twice_makes_a_table_forged",
 )
 def nodes_lie_anywhere() -> None:
     """A false snapshot has more rows than anybody can read."""

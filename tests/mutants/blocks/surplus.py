@@ -1,16 +1,16 @@
 """Broken removal of surplus copies, and broken choices of the copies to pin."""
 
-from qunfs.blocks.client import BlockClient
-from qunfs.snapshots.pinning import SnapshotPinner
-from qunfs.snapshots.scrubbing import _SnapshotScrubber
-from qunfs.upkeep import surplus
+from qunfs.client.blocks.client import BlockClient
+from qunfs.maintenance.snapshots.pinning import SnapshotPinner
+from qunfs.maintenance.snapshots.scrubbing import _SnapshotScrubber
+from qunfs.maintenance.upkeep import surplus
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/blocks.md, surplus copies"
 PINS = "docs/internals/snapshots.md, which copies are pinned"
-SURPLUS = "tests/upkeep/test_surplus.py::test_"
-PINNING = "tests/snapshots/test_pinning.py::test_"
+SURPLUS = "tests/maintenance/upkeep/test_surplus.py::test_"
+PINNING = "tests/maintenance/snapshots/test_pinning.py::test_"
 
 
 async def _all_there(_blocks, _server, names) -> list[bool]:
@@ -66,7 +66,7 @@ def spare_copies_are_not_awaited() -> None:
 @mutant(
     "scrubs add the margin",
     "docs/internals/snapshots.md, taking one",
-    "tests/snapshots/test_taking.py::test_a_scrub_restores_the_margin_that_the_next_snapshot_relies_on",
+    "tests/maintenance/snapshots/test_taking.py::test_a_scrub_restores_the_margin_that_the_next_snapshot_relies_on",
     quick=False,
 )
 def scrubs_omit_the_margin() -> None:

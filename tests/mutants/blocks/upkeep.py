@@ -3,28 +3,28 @@
 import dataclasses
 
 from qunfs.admin import contents
-from qunfs.blocks import tree
-from qunfs.blocks.client import BlockClient
+from qunfs.admin.health import probe
+from qunfs.client.blocks import tree
+from qunfs.client.blocks.client import BlockClient
 from qunfs.cluster import Cluster
-from qunfs.health import probe
-from qunfs.scan.object_lists import Census
+from qunfs.maintenance.scan.object_lists import Census
+from qunfs.maintenance.snapshots import scrubbing
+from qunfs.maintenance.upkeep import _missing_blocks, garbage_collection, pushing, server_group
+from qunfs.maintenance.upkeep.inventory import BlockInventory
+from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
+from qunfs.maintenance.upkeep.scrubbing import Scrub
+from qunfs.maintenance.upkeep.server_group import BlockServerGroup
 from qunfs.server import registers as register_service
-from qunfs.snapshots import scrubbing
-from qunfs.upkeep import _missing_blocks, garbage_collection, pushing, server_group
-from qunfs.upkeep.inventory import BlockInventory
-from qunfs.upkeep.reference_scan import ReferenceScan
-from qunfs.upkeep.scrubbing import Scrub
-from qunfs.upkeep.server_group import BlockServerGroup
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/blocks.md, why nothing in use is deleted"
-GC = "tests/upkeep/test_garbage_collection.py"
-FAULTS = "tests/upkeep/test_faults.py"
-MISSING = "tests/upkeep/test_missing_blocks.py::test_"
+GC = "tests/maintenance/upkeep/test_garbage_collection.py"
+FAULTS = "tests/maintenance/upkeep/test_faults.py"
+MISSING = "tests/maintenance/upkeep/test_missing_blocks.py::test_"
 SCRUBS = "docs/internals/blocks.md, scrubs"
 LOADED = f"{MISSING}a_loaded_cluster_keeps_its_blocks_and_warns_until_all_are_there"
-PUSH = "tests/upkeep/test_pushing.py"
+PUSH = "tests/maintenance/upkeep/test_pushing.py"
 
 
 async def _nothing(*_: object) -> None:
@@ -53,7 +53,11 @@ def gc_wants_a_quorum_of_lists() -> None:
     replace(Census._is_unused, lambda self, listings, _: len(listings) < self._quorums.q)
 
 
-@mutant("b+1 lists show a file", WHERE, "tests/scan/test_object_lists.py::test_what_two_replicas_do_not_list_is_there")
+@mutant(
+    "b+1 lists show a file",
+    WHERE,
+    "tests/maintenance/scan/test_object_lists.py::test_what_two_replicas_do_not_list_is_there",
+)
 def checks_want_a_quorum_of_lists() -> None:
     """A liar hides files from scrub, fsck and dump."""
     replace(Census._may_be_there, lambda self, listings: len(listings) >= self._quorums.q)
@@ -153,7 +157,7 @@ def gc_overlooks_the_end_of_a_copy() -> None:
 @mutant(
     "a resumed scrub reads changed files",
     SCRUBS,
-    "tests/upkeep/test_job_progress.py::test_a_resumed_scrub_reads_the_files_that_have_changed",
+    "tests/maintenance/upkeep/test_job_progress.py::test_a_resumed_scrub_reads_the_files_that_have_changed",
     quick=False,
 )
 def resumed_scrubs_skip_new_files() -> None:
@@ -164,7 +168,7 @@ def resumed_scrubs_skip_new_files() -> None:
 @mutant(
     "the check needs the contents key",
     "docs/reference/security.md, replicated contents",
-    "tests/health/test_probe.py::test_the_probe_needs_the_contents_key[wrong]",
+    "tests/admin/health/test_probe.py::test_the_probe_needs_the_contents_key[wrong]",
     quick=False,
 )
 def checks_need_no_contents_key() -> None:
@@ -175,7 +179,7 @@ def checks_need_no_contents_key() -> None:
 @mutant(
     "a resize carries the record of missing blocks",
     WHERE,
-    "tests/resize/test_snapshots.py::test_lost_files_that_fsck_has_found_are_still_known_afterwards[options1]",
+    "tests/maintenance/resize/test_snapshots.py::test_lost_files_that_fsck_has_found_are_still_known_afterwards[options1]",
     quick=False,
 )
 def resizes_forget_missing_blocks() -> None:
@@ -186,7 +190,7 @@ def resizes_forget_missing_blocks() -> None:
 @mutant(
     "the record counts as set after a resize",
     WHERE,
-    "tests/resize/test_snapshots.py::test_gc_waits_for_index_blocks_after_a_resize_in_any_doubt[no_admin]",
+    "tests/maintenance/resize/test_snapshots.py::test_gc_waits_for_index_blocks_after_a_resize_in_any_doubt[no_admin]",
     quick=False,
 )
 def new_servers_miss_nothing() -> None:

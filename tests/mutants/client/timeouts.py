@@ -2,16 +2,16 @@
 
 import math
 
-from qunfs.driver.base import ClientNetworkDriver
-from qunfs.driver.timeouts import LinkMonitor
+from qunfs.client.driver.base import ClientNetworkDriver
+from qunfs.client.driver.timeouts import LinkMonitor
+from qunfs.maintenance.scan.stragglers import deadline_for_rest
 from qunfs.protocol.model.in_flight import usual_time
 from qunfs.protocol.model.quorum import ThresholdQuorums
-from qunfs.scan.stragglers import deadline_for_rest
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/architecture.md, Timeouts"
-TESTS = "tests/driver/test_timeouts.py::test_"
+TESTS = "tests/client/driver/test_timeouts.py::test_"
 SEVERAL = f"{TESTS}only_several_slow_servers_lengthen_a_wait"
 
 
@@ -39,13 +39,15 @@ def any_bytes_restart_timeouts() -> None:
     replace(ThresholdQuorums.exceeds_malevolent, lambda _, mask: bool(mask), inside=LinkMonitor.sample)
 
 
-@mutant("the last servers are compared with the others", WHERE, "tests/health/test_probe.py", quick=False)
+@mutant("the last servers are compared with the others", WHERE, "tests/admin/health/test_probe.py", quick=False)
 def the_last_server_has_no_deadline() -> None:
     """A liar delays the check by a timeout for each request."""
     returns(deadline_for_rest, math.inf)
 
 
-@mutant("a far server may borrow time for its handshake", WHERE, "tests/health/test_direct_queries.py", quick=False)
+@mutant(
+    "a far server may borrow time for its handshake", WHERE, "tests/admin/health/test_direct_queries.py", quick=False
+)
 def a_handshake_borrows_no_time() -> None:
     """Status calls a far server silent."""
     returns(LinkMonitor.round_trip_s, 0.0)

@@ -1,14 +1,14 @@
 """Broken rules of answering from copies, by their numbers."""
 
-from qunfs.delegation.holder import Holder
-from qunfs.delegation.lease_lifecycle import LeaseLifecycle
-from qunfs.delegation.object_copies import Copies
+from qunfs.client.delegation.holder import Holder
+from qunfs.client.delegation.lease_lifecycle import LeaseLifecycle
+from qunfs.client.delegation.object_copies import Copies
 from qunfs.protocol.client.state_machine import Client
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns
 
 WHERE = "docs/internals/delegations.md, answering from copies"
-TESTS = "tests/delegation/test_object_copies.py"
+TESTS = "tests/client/delegation/test_object_copies.py"
 
 
 @mutant("1: the lease is valid", WHERE, f"{TESTS}::test_an_expired_lease_answers_nothing")

@@ -2,17 +2,17 @@
 
 import msgpack
 
-from qunfs.delegation import commit_timestamps, conflicts
-from qunfs.delegation.holder import Holder
-from qunfs.delegation.write_back_queue import Backlog
+from qunfs.client.delegation import commit_timestamps, conflicts
+from qunfs.client.delegation.holder import Holder
+from qunfs.client.delegation.write_back_queue import Backlog
+from qunfs.client.vfs.write_back import QueuedBlockUploader
 from qunfs.objects.contents import COMMIT
 from qunfs.protocol.model.packing import pack
-from qunfs.vfs.write_back import QueuedBlockUploader
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/file-layer.md, queued commits"
-TESTS = "tests/delegation/test_commits.py"
+TESTS = "tests/client/delegation/test_commits.py"
 OLD = f"{TESTS}::test_blocks_are_stored_again_after_a_long_time"
 
 

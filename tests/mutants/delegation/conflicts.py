@@ -2,8 +2,8 @@
 
 from dataclasses import replace as changed
 
-from qunfs.delegation import conflicts, write_back_queue
-from qunfs.delegation.write_back_sender import Sender
+from qunfs.client.delegation import conflicts, write_back_queue
+from qunfs.client.delegation.write_back_sender import Sender
 from qunfs.nfs.calls import Procedures
 from qunfs.objects.lease import take
 from qunfs.protocol.client import update
@@ -22,9 +22,9 @@ WHERE = "docs/internals/delegations.md, conflicts"
 CHAINS = "docs/internals/protocol.md, groups"
 IDS = "docs/internals/protocol.md, private ids"
 TOLD = "docs/internals/protocol.md, what the caller is told"
-TESTS = "tests/delegation/test_conflicts.py"
+TESTS = "tests/client/delegation/test_conflicts.py"
 PRIVATE = "tests/protocol/model/test_private_ids.py"
-OUTCOMES = "tests/delegation/test_outcomes.py"
+OUTCOMES = "tests/client/delegation/test_outcomes.py"
 LEAVES = f"{TESTS}::test_a_late_update_leaves_what_another_has_changed"
 SAYS_NOTHING = f"{OUTCOMES}::test_a_refusal_after_an_attempt_without_replies_says_nothing"
 

@@ -1,7 +1,7 @@
 """Broken rules of folding."""
 
-from qunfs.delegation import update_merging
-from qunfs.delegation.write_back_queue import Backlog
+from qunfs.client.delegation import update_merging
+from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.objects import naming
 from qunfs.protocol.client import update
 from qunfs.protocol.store.interface import Overlay
@@ -9,7 +9,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/delegations.md, write-back"
-TESTS = "tests/delegation/test_update_merging.py"
+TESTS = "tests/client/delegation/test_update_merging.py"
 
 
 class _LikeAny(bytes):

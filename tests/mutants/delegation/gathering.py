@@ -1,11 +1,11 @@
 """Broken rules of gathering, by their numbers."""
 
-from qunfs.delegation import caching_client, conflicts, holder, write_back_sender
-from qunfs.delegation.caching_client import Mode
-from qunfs.delegation.holder import Holder
-from qunfs.delegation.lease_lifecycle import LeaseLifecycle
-from qunfs.delegation.write_back_queue import Backlog
-from qunfs.delegation.write_back_sender import Sender
+from qunfs.client.delegation import caching_client, conflicts, holder, write_back_sender
+from qunfs.client.delegation.caching_client import Mode
+from qunfs.client.delegation.holder import Holder
+from qunfs.client.delegation.lease_lifecycle import LeaseLifecycle
+from qunfs.client.delegation.write_back_queue import Backlog
+from qunfs.client.delegation.write_back_sender import Sender
 from qunfs.protocol.client.state_machine import Completion
 from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.errors import OperationRefused
@@ -14,7 +14,7 @@ from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
 WHERE = "docs/internals/delegations.md, write-back"
-TESTS = "tests/delegation/test_write_back_queue.py"
+TESTS = "tests/client/delegation/test_write_back_queue.py"
 
 
 @mutant("1: by default only for open files", WHERE, f"{TESTS}::test_by_default_only_open_files_are_gathered")

@@ -12,7 +12,7 @@ from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
 WHERE = "docs/internals/protocol.md, groups"
-TESTS = "tests/delegation/test_groups.py"
+TESTS = "tests/client/delegation/test_groups.py"
 
 
 @mutant("1: at most 32 members", WHERE, f"{TESTS}::test_groups_are_bounded")

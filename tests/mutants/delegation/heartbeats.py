@@ -2,8 +2,8 @@
 
 from math import inf
 
-from qunfs.delegation import lease_lifecycle
-from qunfs.delegation.lease_lifecycle import LeaseLifecycle
+from qunfs.client.delegation import lease_lifecycle
+from qunfs.client.delegation.lease_lifecycle import LeaseLifecycle
 from qunfs.objects import lease as lease_object
 from qunfs.protocol.client import holder_timeout
 from qunfs.protocol.client.holder_timeout import HolderTimeout
@@ -14,7 +14,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/delegations.md, heartbeats"
-TEST = "tests/delegation/test_heartbeats.py::test_"
+TEST = "tests/client/delegation/test_heartbeats.py::test_"
 
 
 @mutant("1: a slow holder sends heartbeats", WHERE, f"{TEST}a_slow_holder_is_waited_for")

@@ -2,14 +2,14 @@
 
 from dataclasses import replace as changed
 
-from qunfs.delegation import write_back_queue
+from qunfs.client.delegation import write_back_queue
 from qunfs.protocol.model import lease
 from qunfs.protocol.replica import execution
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
 IDS = "docs/internals/protocol.md, private ids"
-TESTS = "tests/delegation/test_late.py"
+TESTS = "tests/client/delegation/test_late.py"
 KEEPS_TYPE = f"{TESTS}::test_nobody_can_give_the_home_of_chains_another_type"
 
 

@@ -1,9 +1,9 @@
 """Broken rules of leases, by their numbers."""
 
-from qunfs.delegation import lease_lifecycle
-from qunfs.delegation.holder import Holder
-from qunfs.delegation.lease_lifecycle import LeaseLifecycle
-from qunfs.delegation.object_copies import Copies
+from qunfs.client.delegation import lease_lifecycle
+from qunfs.client.delegation.holder import Holder
+from qunfs.client.delegation.lease_lifecycle import LeaseLifecycle
+from qunfs.client.delegation.object_copies import Copies
 from qunfs.objects import lease as lease_object
 from qunfs.protocol.client.lease_recall import Recalls
 from qunfs.protocol.replica import admission
@@ -11,7 +11,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/delegations.md, leases"
-TESTS = "tests/delegation/test_lease_lifecycle.py"
+TESTS = "tests/client/delegation/test_lease_lifecycle.py"
 
 
 @mutant("1: only its client returns a lease", WHERE, f"{TESTS}::test_only_its_client_returns_a_lease")

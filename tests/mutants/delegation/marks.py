@@ -1,7 +1,7 @@
 """Broken rules of marks, by their numbers."""
 
-from qunfs.delegation import holder
-from qunfs.delegation.holder import Holder
+from qunfs.client.delegation import holder
+from qunfs.client.delegation.holder import Holder
 from qunfs.objects import lease as lease_object
 from qunfs.objects import permissions
 from qunfs.objects.invocation import Invocation
@@ -14,7 +14,7 @@ from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
 WHERE = "docs/internals/delegations.md, marks"
-TESTS = "tests/delegation/test_marks.py"
+TESTS = "tests/client/delegation/test_marks.py"
 
 
 @mutant("1: new objects are marked", WHERE, f"{TESTS}::test_what_a_holder_creates_is_delegated")

@@ -1,6 +1,6 @@
 """Broken rules of read leases."""
 
-from qunfs.delegation.caching_client import CachingClient
+from qunfs.client.delegation.caching_client import CachingClient
 from qunfs.protocol.client import query_attempts
 from qunfs.protocol.client import read_leases as held
 from qunfs.protocol.client.read_leases import HeldLeases
@@ -18,7 +18,7 @@ from tests.mutants.patching import replace, returns, wrap
 PAGE = "docs/internals/read-leases.md"
 RULES, RIGHTS, COSTS, MEMORY = (f"{PAGE}, {one}" for one in ("rules", "rights", "what readers cost writers", "memory"))
 TESTS = "tests/protocol/test_read_leases.py::test_"
-QUEUED = "tests/delegation/test_read_leases.py::test_"
+QUEUED = "tests/client/delegation/test_read_leases.py::test_"
 CROSSING = f"{TESTS}a_grant_that_crosses_an_own_update_does_not_outlive_it"
 
 

@@ -2,8 +2,8 @@
 
 from math import inf
 
-from qunfs.delegation import lease_lifecycle
-from qunfs.delegation.lease_lifecycle import LeaseLifecycle
+from qunfs.client.delegation import lease_lifecycle
+from qunfs.client.delegation.lease_lifecycle import LeaseLifecycle
 from qunfs.objects import lease as lease_object
 from qunfs.protocol.client import query
 from qunfs.protocol.client.lease_exemptions import DualClockReading, FlushWaitExemptions, LeaseWaitBudget
@@ -15,7 +15,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/delegations.md, readers"
-TESTS = "tests/delegation/test_readers.py"
+TESTS = "tests/client/delegation/test_readers.py"
 
 
 @mutant("1: a reader waits for the flush", WHERE, f"{TESTS}::test_a_reader_sees_what_was_acknowledged")

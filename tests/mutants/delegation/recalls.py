@@ -9,7 +9,7 @@ from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns
 
 WHERE = "docs/internals/delegations.md, recalls"
-TESTS = "tests/delegation/test_recalls.py"
+TESTS = "tests/client/delegation/test_recalls.py"
 
 
 @mutant("1: wait for 2.2 s", WHERE, f"{TESTS}::test_a_dead_holder_is_waited_for_once")

@@ -1,16 +1,16 @@
 """Mutants of the rules by which salvage counts disks and chooses versions."""
 
 from qunfs.admin import salvage
-from qunfs.dump import version_choice
-from qunfs.dump.salvage import Salvage
-from qunfs.dump.version_choice import VersionChooser
+from qunfs.maintenance.dump import version_choice
+from qunfs.maintenance.dump.salvage import Salvage
+from qunfs.maintenance.dump.version_choice import VersionChooser
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 DISKS = "docs/internals/salvage.md, which disks count"
 CHOICE = "docs/internals/salvage.md, choosing a version"
 FEWER = "docs/internals/salvage.md, with fewer disks"
-RULES = "tests/dump/test_version_choice.py::test_"
+RULES = "tests/maintenance/dump/test_version_choice.py::test_"
 COMMAND = "tests/admin/test_salvage.py::test_"
 
 

@@ -1,8 +1,8 @@
 """Broken rules of asking, by their numbers."""
 
-from qunfs.locks import recall_tracker
-from qunfs.locks.claim_keeper import ClaimKeeper
-from qunfs.locks.locker import Locker
+from qunfs.client.locks import recall_tracker
+from qunfs.client.locks.claim_keeper import ClaimKeeper
+from qunfs.client.locks.locker import Locker
 from qunfs.objects import locks
 from qunfs.protocol.model import lease
 from qunfs.protocol.replica.queries import Reader
@@ -25,7 +25,7 @@ def bells_take_any_type() -> None:
     returns(lease.is_lease_object, False)
 
 
-PRIVATE = "tests/locks/test_queued.py::test_only_its_client_hears_a_bell"
+PRIVATE = "tests/client/locks/test_queued.py::test_only_its_client_hears_a_bell"
 
 
 @mutant("1: only its client hears a bell", WHERE, PRIVATE)

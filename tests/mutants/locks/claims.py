@@ -2,26 +2,26 @@
 
 from unittest.mock import ANY
 
+from qunfs.client.locks import ranges
+from qunfs.client.locks.claim_keeper import ClaimKeeper
+from qunfs.client.locks.competing_claims import CompetingClaims
+from qunfs.client.vfs import change_check
+from qunfs.client.vfs.lock_coherence import FileLocks
+from qunfs.client.vfs.write_back import WriteBack
 from qunfs.daemons import upkeep_run
-from qunfs.fsck import removed_objects
-from qunfs.locks import ranges
-from qunfs.locks.claim_keeper import ClaimKeeper
-from qunfs.locks.competing_claims import CompetingClaims
+from qunfs.maintenance.fsck import removed_objects
+from qunfs.maintenance.upkeep.schedule import JobRecord
 from qunfs.objects import attributes, fsck_methods, locks, unlinked_files
 from qunfs.objects.ids import is_file
 from qunfs.protocol.model.removal import make_final
-from qunfs.upkeep.schedule import JobRecord
-from qunfs.vfs import change_check
-from qunfs.vfs.lock_coherence import FileLocks
-from qunfs.vfs.write_back import WriteBack
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/locks.md, claims"
-RULES = "tests/locks/test_locker.py"
-HARD = "tests/locks/test_hard_cases.py"
-COSTS = "tests/locks/test_costs.py"
-REMOVED = "tests/locks/test_removed.py"
+RULES = "tests/client/locks/test_locker.py"
+HARD = "tests/client/locks/test_hard_cases.py"
+COSTS = "tests/client/locks/test_costs.py"
+REMOVED = "tests/client/locks/test_removed.py"
 SEES = f"{RULES}::test_the_next_holder_sees_what_was_written"
 
 
@@ -171,7 +171,10 @@ def claims_linger_for_ever() -> None:
     returns(ClaimKeeper._is_unused_for, False, inside=ClaimKeeper._lingers)
 
 
-SILENT = "tests/fsck/test_removed_objects.py::test_only_a_claim_that_has_long_been_silent_is_taken_from_a_nameless_file"
+SILENT = (
+    "tests/maintenance/fsck/test_removed_objects.py"
+    "::test_only_a_claim_that_has_long_been_silent_is_taken_from_a_nameless_file"
+)
 
 
 @mutant("8: dead claims are ended", WHERE, SILENT)
@@ -195,7 +198,7 @@ def compacting_ends_nameless_files() -> None:
 @mutant(
     "8: also on directories",
     WHERE,
-    "tests/fsck/test_removed_objects.py::test_a_dead_claim_does_not_keep_a_removed_directory",
+    "tests/maintenance/fsck/test_removed_objects.py::test_a_dead_claim_does_not_keep_a_removed_directory",
 )
 def claims_keep_directories() -> None:
     """A client keeps removed directories from being buried."""
@@ -208,7 +211,7 @@ def claims_keep_directories() -> None:
 @mutant(
     "8: once in a period",
     WHERE,
-    "tests/upkeep/test_shortage.py::test_hurried_runs_look_for_nameless_files_once_in_a_period",
+    "tests/maintenance/upkeep/test_shortage.py::test_hurried_runs_look_for_nameless_files_once_in_a_period",
     quick=False,
 )
 def every_collection_looks_for_claims() -> None:
@@ -217,7 +220,9 @@ def every_collection_looks_for_claims() -> None:
 
 
 @mutant(
-    "6: a nameless file is removed", WHERE, "tests/fsck/test_removed_objects.py::test_a_nameless_file_counts_as_removed"
+    "6: a nameless file is removed",
+    WHERE,
+    "tests/maintenance/fsck/test_removed_objects.py::test_a_nameless_file_counts_as_removed",
 )
 def nameless_files_are_not_removed() -> None:
     """A dead holder's claim keeps a file's local contents on the disk."""
@@ -245,7 +250,7 @@ def queued_removals_count() -> None:
     replace(WriteBack.afterwards, lambda _self, _obj, action: action())
 
 
-MANY = "tests/locks/test_ranges.py"
+MANY = "tests/client/locks/test_ranges.py"
 
 
 @mutant(

@@ -4,18 +4,18 @@ import math
 from collections.abc import Callable
 from typing import Any
 
-from qunfs.locks import recall_tracker
-from qunfs.locks.claim_keeper import ClaimKeeper
-from qunfs.locks.claim_validity import ClaimValidity
-from qunfs.locks.fence import Fence
-from qunfs.locks.interfaces import ClockReading
-from qunfs.locks.locker import Locker
-from qunfs.locks.recall_mailbox import RELY_S, RecallMailbox
+from qunfs.client.locks import recall_tracker
+from qunfs.client.locks.claim_keeper import ClaimKeeper
+from qunfs.client.locks.claim_validity import ClaimValidity
+from qunfs.client.locks.fence import Fence
+from qunfs.client.locks.interfaces import ClockReading
+from qunfs.client.locks.locker import Locker
+from qunfs.client.locks.recall_mailbox import RELY_S, RecallMailbox
+from qunfs.client.vfs.files import FileTable
 from qunfs.objects import locks, revocations
 from qunfs.objects.lock_names import badge_of
 from qunfs.protocol.client.update_batching import Group
 from qunfs.protocol.model.operation import Context
-from qunfs.vfs.files import FileTable
 from tests.mutants.locks.claims import HARD, RULES, _nothing
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -24,7 +24,7 @@ WHERE = "docs/internals/locks.md, revoking and fencing"
 SILENT = f"{RULES}::test_a_silent_holder_loses_after_the_stated_time_and_has_stopped_before"
 LOSER = f"{RULES}::test_a_holder_that_has_lost_changes_nothing_until_it_unlocks"
 CLOCKS = f"{HARD}::test_either_clock_ends_the_reliance"
-QUEUED = "tests/locks/test_queued.py"
+QUEUED = "tests/client/locks/test_queued.py"
 UNDER_WAY = f"{RULES}::test_a_change_under_way_at_the_loss_is_not_acknowledged"
 
 
@@ -125,7 +125,9 @@ def changes_under_way_are_tried_again() -> None:
     replace(Fence._held_back, lambda self, flight: flight.call)
 
 
-@mutant("4: also in a group", WHERE, "tests/delegation/test_groups.py::test_a_group_waits_for_the_conditions_of_all")
+@mutant(
+    "4: also in a group", WHERE, "tests/client/delegation/test_groups.py::test_a_group_waits_for_the_conditions_of_all"
+)
 def groups_ignore_conditions() -> None:
     """The same, if it was queued beside another update."""
     returns(Group._all_hold, True)

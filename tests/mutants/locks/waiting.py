@@ -3,27 +3,27 @@
 from collections.abc import Callable
 from typing import Any
 
-from qunfs.locks import claim_keeper, claims, poll_pacing, recall_tracker
-from qunfs.locks.claim_keeper import ClaimKeeper
-from qunfs.locks.competing_claims import CompetingClaims
-from qunfs.locks.poll_pacing import PollPacing
+from qunfs.client.locks import claim_keeper, claims, poll_pacing, recall_tracker
+from qunfs.client.locks.claim_keeper import ClaimKeeper
+from qunfs.client.locks.competing_claims import CompetingClaims
+from qunfs.client.locks.poll_pacing import PollPacing
+from qunfs.client.vfs.lock_coherence import TrioRuntime
 from qunfs.objects import locks
 from qunfs.protocol.client.watch import _Watching
 from qunfs.protocol.replica.row_watches import RowWatches
-from qunfs.vfs.lock_coherence import TrioRuntime
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
 
 WHERE = "docs/internals/locks.md, waiting"
 RECALLS = "docs/internals/locks.md, recalls"
-TESTS = "tests/locks/test_waiting.py"
+TESTS = "tests/client/locks/test_waiting.py"
 HINTS = "tests/protocol/replica/test_row_watches.py"
 DEAD = f"{TESTS}::test_a_dead_waiter_delays_the_next_briefly_and_loses_nothing"
 SHARED = f"{TESTS}::test_waiters_share_their_recalls_and_rarely_poll_their_mailboxes"
 ROOM = f"{TESTS}::test_a_blocking_request_waits_for_room_and_recalls_only_the_holder"
 FEW_FILES = f"{TESTS}::test_a_locker_awaits_hints_for_few_files_and_polls_the_others"
-PACING = "tests/locks/test_poll_pacing.py"
+PACING = "tests/client/locks/test_poll_pacing.py"
 
 
 @mutant("1: waiters sleep by their position", WHERE, f"{TESTS}::test_a_lock_costs_the_same_however_many_wait[12-9]")
@@ -208,7 +208,7 @@ def lockers_without_room_recall_all() -> None:
 @mutant(
     "6: or all if none is in the way",
     WHERE,
-    "tests/locks/test_locker.py::test_claims_are_bounded_and_dead_ones_make_room",
+    "tests/client/locks/test_locker.py::test_claims_are_bounded_and_dead_ones_make_room",
 )
 def lockers_without_room_recall_only_holders() -> None:
     """Dead claims on other ranges keep their slots forever."""

@@ -1,12 +1,12 @@
 """Mutants of the mirror's passes, patches and file."""
 
-from qunfs.mirror import namespace
-from qunfs.mirror.copy_progress import CopyProgress
-from qunfs.mirror.incremental_copy import FIRST, Copier, ObjectPage
-from qunfs.mirror.namespace import Mirror
+from qunfs.maintenance.mirror import namespace
+from qunfs.maintenance.mirror.copy_progress import CopyProgress
+from qunfs.maintenance.mirror.incremental_copy import FIRST, Copier, ObjectPage
+from qunfs.maintenance.mirror.namespace import Mirror
+from qunfs.maintenance.resize.objects import ObjectMover
 from qunfs.protocol.model import change_feed_pages
 from qunfs.protocol.model.quorum import threshold
-from qunfs.resize.objects import ObjectMover
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -14,7 +14,7 @@ PASSES = "docs/internals/mirror.md, a pass"
 LARGE = "docs/internals/mirror.md, large objects"
 HOLDS = "docs/internals/mirror.md, holds"
 FILE = "docs/internals/mirror.md, the file"
-TESTS = "tests/mirror/test_incremental_copy.py::test_"
+TESTS = "tests/maintenance/mirror/test_incremental_copy.py::test_"
 QUORUMS = type(threshold(1))
 
 
@@ -185,7 +185,7 @@ def logs_may_go_back() -> None:
 @mutant(
     "without a moment, names are followed to their objects",
     HOLDS,
-    "tests/dump/test_restless.py::test_a_name_that_is_saved_in_each_pass_is_there",
+    "tests/maintenance/dump/test_restless.py::test_a_name_that_is_saved_in_each_pass_is_there",
 )
 def names_are_not_followed() -> None:
     """A file that is saved again and again is missing from a dump."""

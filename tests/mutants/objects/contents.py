@@ -1,16 +1,16 @@
 """Broken roots."""
 
-from qunfs.blocks import deltas, draft, tree
-from qunfs.blocks.patch import runs_of
-from qunfs.delegation import caching_client
+from qunfs.client.blocks import deltas, draft, tree
+from qunfs.client.blocks.patch import runs_of
+from qunfs.client.delegation import caching_client
+from qunfs.client.vfs import root_hashes
 from qunfs.objects import contents, naming, permissions, rename, writer_notes
-from qunfs.vfs import root_hashes
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 WHERE = "docs/internals/file-layer.md, replicated contents"
-TESTS = "tests/vfs/test_replicated_backend.py"
-PIECES = "tests/blocks/test_deltas.py"
+TESTS = "tests/client/vfs/test_replicated_backend.py"
+PIECES = "tests/client/blocks/test_deltas.py"
 MODEL = "test_two_writers_and_a_collector_leave_an_array_of_bytes"
 
 
@@ -39,7 +39,7 @@ def late_roots_are_taken() -> None:
 @mutant(
     "commits are not gathered without their blocks",
     WHERE,
-    "tests/delegation/test_write_back_queue.py::test_a_root_is_never_gathered_without_its_blocks",
+    "tests/client/delegation/test_write_back_queue.py::test_a_root_is_never_gathered_without_its_blocks",
 )
 def roots_are_gathered() -> None:
     """A close returns before anybody else can read the file."""
@@ -62,7 +62,7 @@ def writers_never_pause() -> None:
     replace(root_hashes.after_winning, go_on)
 
 
-@mutant("a tree ends with its file", WHERE, "tests/blocks/test_draft.py::test_a_draft_is_like_an_array_of_bytes")
+@mutant("a tree ends with its file", WHERE, "tests/client/blocks/test_draft.py::test_a_draft_is_like_an_array_of_bytes")
 def truncated_bytes_stay() -> None:
     """They come back when the file grows."""
     replace(tree.truncated, _unchanged)
@@ -98,14 +98,14 @@ def stacks_grow_for_ever() -> None:
 @mutant(
     "a merge keeps the writes over lost blocks",
     "docs/internals/blocks.md, pieces",
-    "tests/blocks/test_small_writes.py::test_a_full_stack_over_a_lost_block_survives_the_merges_of_other_writes",
+    "tests/client/blocks/test_small_writes.py::test_a_full_stack_over_a_lost_block_survives_the_merges_of_other_writes",
 )
 def unmerged_writes_are_dropped() -> None:
     """Acknowledged writes vanish, and the old bytes return with the block."""
     replace(draft._with_stack, lambda _batch, root, _patches: root)
 
 
-LOSSES = "tests/vfs/test_losses.py"
+LOSSES = "tests/client/vfs/test_losses.py"
 
 
 @mutant("a file that has lost bytes is not renamed", WHERE, f"{LOSSES}::test_replicas_refuse_the_rename")
@@ -123,7 +123,7 @@ def lost_files_are_linked() -> None:
 @mutant(
     "a file that a killed mount has cut short replaces no other",
     WHERE,
-    "tests/vfs/test_unsaved.py::test_it_may_move_but_not_replace_until_it_is_emptied",
+    "tests/client/vfs/test_unsaved.py::test_it_may_move_but_not_replace_until_it_is_emptied",
 )
 def cut_files_replace_others() -> None:
     """A script that goes on through the next mount empties its configuration."""

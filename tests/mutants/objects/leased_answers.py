@@ -1,11 +1,11 @@
 """Lookups that conclude too much from answers under a read lease."""
 
-from qunfs.vfs import leased_answers
+from qunfs.client.vfs import leased_answers
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
 WHERE = "docs/internals/file-layer.md, reading"
-TESTS = "tests/vfs/test_leased_answers.py::test_"
+TESTS = "tests/client/vfs/test_leased_answers.py::test_"
 
 
 @mutant("only a gapless listing proves absence", WHERE, f"{TESTS}only_pages_without_a_gap_prove_a_name_absent")

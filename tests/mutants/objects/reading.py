@@ -1,8 +1,8 @@
 """Opens that use too old an answer."""
 
+from qunfs.client.vfs import inodes
 from qunfs.fuse_client import path_resolver
 from qunfs.objects import attributes, permissions, xattr
-from qunfs.vfs import inodes
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 

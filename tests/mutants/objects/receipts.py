@@ -1,6 +1,6 @@
 """Broken receipts."""
 
-from qunfs.delegation import caching_client
+from qunfs.client.delegation import caching_client
 from qunfs.nfs.calls import Procedures
 from qunfs.objects import receipts
 from qunfs.objects.invocation import Node

@@ -40,7 +40,7 @@ def client_time_unchecked() -> None:
 @mutant(
     "a commit comes within half the grace",
     FLOODS,
-    "tests/upkeep/test_revival.py::test_replicas_refuse_a_commit_whose_blocks_are_older_than_half_the_grace",
+    "tests/maintenance/upkeep/test_revival.py::test_replicas_refuse_a_commit_whose_blocks_are_older_than_half_the_grace",
 )
 def overdue_commits_are_taken() -> None:
     """A slow writer's file names blocks that are gone."""

@@ -1,15 +1,15 @@
 """Broken recovery from wrong clocks."""
 
-from qunfs.delegation import holder, write_back_sender
+from qunfs.client.delegation import holder, write_back_sender
+from qunfs.client.vfs import files, inodes, open_file
+from qunfs.maintenance.snapshots import pinning
+from qunfs.maintenance.snapshots.scrubbing import _SnapshotScrubber
+from qunfs.maintenance.upkeep import local_garbage
+from qunfs.maintenance.upkeep.schedule import JobRecord
 from qunfs.net import tls
 from qunfs.objects import invocation
 from qunfs.protocol.client import update
 from qunfs.protocol.replica import abandoned_record_limit, admission, duplicate_requests
-from qunfs.snapshots import pinning
-from qunfs.snapshots.scrubbing import _SnapshotScrubber
-from qunfs.upkeep import local_garbage
-from qunfs.upkeep.schedule import JobRecord
-from qunfs.vfs import files, inodes, open_file
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -18,8 +18,8 @@ WHERE = "docs/internals/protocol.md, corrected clocks"
 OLD = "tests/protocol/replica/test_duplicate_requests.py::test_"
 LOST = f"{OLD}an_update_passes_such_a_horizon_although_replies_are_lost"
 MTIME = "tests/objects/test_invocation.py::test_mtime_leaves_the_far_future_and_both_times_keep_changing"
-WRITES = "tests/vfs/test_commits.py::test_writes_have_the_present_time_after_a_clock_was_ahead"
-SCRUBS = "tests/snapshots/test_intruder_servers.py::test_a_scrub_"
+WRITES = "tests/client/vfs/test_commits.py::test_writes_have_the_present_time_after_a_clock_was_ahead"
+SCRUBS = "tests/maintenance/snapshots/test_intruder_servers.py::test_a_scrub_"
 
 
 def _never(*_: int) -> bool:
@@ -101,7 +101,7 @@ def future_ctimes_renew_atime() -> None:
 @mutant(
     "future blocks are stored again",
     WHERE,
-    "tests/delegation/test_outcomes.py::test_blocks_that_were_stored_in_the_far_future_may_have_any_age",
+    "tests/client/delegation/test_outcomes.py::test_blocks_that_were_stored_in_the_far_future_may_have_any_age",
 )
 def future_blocks_stay_fresh() -> None:
     """A queued commit names blocks that gc has deleted."""
@@ -121,7 +121,7 @@ def future_debts_stay() -> None:
 @mutant(
     "a job with a future record is due",
     WHERE,
-    "tests/upkeep/test_schedule.py::test_a_check_that_replaces_a_future_record_does_not_put_off_the_job",
+    "tests/maintenance/upkeep/test_schedule.py::test_a_check_that_replaces_a_future_record_does_not_put_off_the_job",
 )
 def checks_put_off_jobs() -> None:
     """The check stays UNKNOWN after a round of upkeep."""
@@ -131,7 +131,7 @@ def checks_put_off_jobs() -> None:
 @mutant(
     "future marks are dated anew",
     WHERE,
-    "tests/upkeep/test_local_garbage.py::test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file",
+    "tests/maintenance/upkeep/test_local_garbage.py::test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file",
     quick=False,
 )
 def future_marks_keep_local_garbage() -> None:

@@ -4,9 +4,9 @@ from contextlib import suppress
 from dataclasses import replace as changed
 
 from qunfs.admin import scan_reports as naming
-from qunfs.delegation.lease_lifecycle import LeaseLifecycle
-from qunfs.delegation.write_back_queue import Backlog
-from qunfs.delegation.write_back_sender import Sender
+from qunfs.client.delegation.lease_lifecycle import LeaseLifecycle
+from qunfs.client.delegation.write_back_queue import Backlog
+from qunfs.client.delegation.write_back_sender import Sender
 from qunfs.objects import REGISTRY
 from qunfs.objects.state import ATTRIBUTES_ROW
 from qunfs.protocol.client import update
@@ -73,7 +73,7 @@ def chains_are_soon_forgotten() -> None:
 @mutant(
     "an update that cannot have run is not given up",
     ONCE,
-    "tests/delegation/test_outcomes.py::test_an_attempt_that_has_lost_a_race_leaves_no_doubt",
+    "tests/client/delegation/test_outcomes.py::test_an_attempt_that_has_lost_a_race_leaves_no_doubt",
 )
 def first_attempts_are_forgotten() -> None:
     """A machine whose clock is ahead makes new updates fail at another of the same name."""

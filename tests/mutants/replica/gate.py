@@ -2,18 +2,18 @@
 
 from dataclasses import replace as changed
 
-from qunfs.block_server import request_handler
-from qunfs.block_server.service import BlockService
+from qunfs.client.driver.resize_probe import ResizeProbe
 from qunfs.cluster.resize_gate import ResizeGate
-from qunfs.driver.resize_probe import ResizeProbe
 from qunfs.net.tls import Peer
+from qunfs.server.blocks import request_handler
+from qunfs.server.blocks.service import BlockService
 from qunfs.server.service import Service
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 KEYS = "docs/internals/resize.md, how a resize works"
 STEPS = "docs/internals/resize.md, the steps"
-TEST = "tests/resize/test_guards.py::test_"
+TEST = "tests/maintenance/resize/test_guards.py::test_"
 SEALS = f"{TEST}only_the_seal_key_seals_and_then_nobody_else_is_admitted"
 OPENS = f"{TEST}only_the_open_key_opens_and_then_nothing_is_copied_any_more"
 

@@ -1,6 +1,6 @@
 """Broken limits on the metadata that confined clients add."""
 
-from qunfs.delegation import caching_client
+from qunfs.client.delegation import caching_client
 from qunfs.protocol.client import update
 from qunfs.protocol.replica import growth_limit, state_machine
 from qunfs.protocol.replica.growth_limit import GrowthLimit

@@ -1,6 +1,6 @@
 """These mutants break the rules that let two releases work side by side."""
 
-from qunfs.delegation import write_back_queue
+from qunfs.client.delegation import write_back_queue
 from qunfs.objects import attributes, xattr
 from qunfs.protocol.model.operation import parse_operation_untrusted
 from qunfs.protocol.replica import admission, execution
@@ -9,7 +9,7 @@ from tests.mutants.patching import replace, returns
 
 PROTOCOLS = "docs/internals/protocol.md, protocols"
 RULES = "tests/compat/rolling/test_rules.py"
-JOURNALS = "tests/delegation/test_write_back_queue.py"
+JOURNALS = "tests/client/delegation/test_write_back_queue.py"
 QUERIES = "tests/objects/test_outdated_queries.py"
 
 

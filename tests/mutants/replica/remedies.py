@@ -1,22 +1,22 @@
 """Broken rules for the commands that give up a server's data, and for the advice to run them."""
 
 from qunfs.admin import _stopped_cluster, rebuild, upgrade
+from qunfs.admin.health import advice, stop_safety, view
 from qunfs.base._steps import Do
-from qunfs.driver.client import QuClient
-from qunfs.health import advice, stop_safety, view
+from qunfs.client.driver.client import QuClient
 from qunfs.host import serve_options
 from qunfs.protocol.client import server_incarnations
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 RULE = "docs/reference/troubleshooting.md, when a command refuses"
-ADVICE = "tests/health/test_advice.py"
+ADVICE = "tests/admin/health/test_advice.py"
 PAIRS = f"{ADVICE}::test_two_faults_always_have_a_remedy_that_is_accepted"
-LINKS = "tests/health/test_problems.py"
+LINKS = "tests/admin/health/test_problems.py"
 COMMANDS = "tests/admin/test_rebuild.py"
 STOPPED = "tests/admin/test_stopped_cluster.py"
 EVIDENCE = "docs/internals/protocol.md, evidence"
-PROOFS = "tests/health/test_proofs.py"
+PROOFS = "tests/admin/health/test_proofs.py"
 
 
 @mutant("status advises only what will be accepted", RULE, PAIRS)
@@ -54,7 +54,7 @@ def options_are_forgotten() -> None:
 @mutant(
     "a scrub waits for the last copies",
     RULE,
-    "tests/health/test_advice.py::test_no_scrub_is_advised_while_the_last_copies_may_be_out_of_reach",
+    "tests/admin/health/test_advice.py::test_no_scrub_is_advised_while_the_last_copies_may_be_out_of_reach",
 )
 def a_scrub_is_always_advised() -> None:
     """The operator is told to remove files whose blocks are on a stopped server."""
@@ -175,7 +175,7 @@ def a_confined_client_gets_all_advice() -> None:
 @mutant(
     "a replica records why it has stopped",
     RULE,
-    "tests/health/test_failed_starts.py::test_only_an_earlier_release_is_judged_by_its_log",
+    "tests/admin/health/test_failed_starts.py::test_only_an_earlier_release_is_judged_by_its_log",
 )
 def the_log_decides_the_advice() -> None:
     """Some words in the log make status advise giving up good data."""

@@ -3,9 +3,10 @@
 import math
 
 from qunfs.admin import resize
-from qunfs.mirror import change_feed
-from qunfs.mirror.copy_progress import CopyProgress
-from qunfs.mirror.incremental_copy import FIRST
+from qunfs.maintenance.mirror import change_feed
+from qunfs.maintenance.mirror.copy_progress import CopyProgress
+from qunfs.maintenance.mirror.incremental_copy import FIRST
+from qunfs.maintenance.resize.objects import ObjectMover
 from qunfs.objects import resize_methods
 from qunfs.objects.state import CLAIM_ROWS
 from qunfs.protocol.model import change_feed_pages
@@ -18,14 +19,13 @@ from qunfs.protocol.replica import change_feed_replies as listing
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.protocol.store.versions import VersionStore
-from qunfs.resize.objects import ObjectMover
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
 STEPS = "docs/internals/resize.md, the steps"
 COPYING = "docs/internals/resize.md, a pass"
 KEYS = "docs/internals/resize.md, how a resize works"
-TESTS = "tests/resize/test_objects.py::test_"
+TESTS = "tests/maintenance/resize/test_objects.py::test_"
 LISTERS = f"{TESTS}an_object_is_read_if_more_servers_list_it_than_can_lie"
 CHANGES = f"{TESTS}what_changes_after_a_pass_is_listed"
 BURIED = f"{TESTS}what_is_buried_after_its_copy_is_dead_at_the_new_servers"
@@ -53,7 +53,7 @@ def rebuilding_servers_tell_news() -> None:
     wrap(Replica._list_changes, tell)
 
 
-@mutant("the last passes hear only sealed servers", STEPS, "tests/resize/test_keys.py", quick=False)
+@mutant("the last passes hear only sealed servers", STEPS, "tests/maintenance/resize/test_keys.py", quick=False)
 def the_last_passes_use_the_copy_key() -> None:
     """Clients go on at the old servers, and their updates are lost."""
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from qunfs.client.vfs.content_store import ContentStore
 from qunfs.nfsd.access import ExportChecker
 from qunfs.nfsd.connections import Connections
 from qunfs.nfsd.exports import Exports, parse_line
@@ -23,7 +24,6 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.content_store import ContentStore
 from tests.support.local_qu import START_NS, LocalQu
 from tests.support.metadata import ROOT_USER, house_on
 from tests.support.nlm_client import GRANTED, NLM, NSM, PATIENCE_S, PORTMAP, Client

@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 import trio
 
-from qunfs.locks.ranges import END, Kind, Lock
+from qunfs.client.locks.ranges import END, Kind, Lock
 from qunfs.nfsd import rpc
 from qunfs.nfsd.arrival_times import RECENT_S, ArrivalTime, CallExpired
 from qunfs.nfsd.locks.callbacks import Callbacks

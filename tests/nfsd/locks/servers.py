@@ -11,9 +11,11 @@ import pytest
 import trio
 
 from qunfs.admin.locks import LockAdmin
-from qunfs.blocks.encrypted_store import EncryptedStore
-from qunfs.locks.claims import ClaimClient
-from qunfs.locks.ranges import END, Kind, Lock
+from qunfs.client.blocks.encrypted_store import EncryptedStore
+from qunfs.client.locks.claims import ClaimClient
+from qunfs.client.locks.ranges import END, Kind, Lock
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.replication import RunningBlockAccess
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import ExportChecker
 from qunfs.nfsd.file_data import FileData
@@ -26,8 +28,6 @@ from qunfs.nfsd.xdr import Reader
 from qunfs.objects import REGISTRY
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
-from qunfs.vfs.content_store import ContentStore
-from qunfs.vfs.replication import RunningBlockAccess
 from tests.nfsd.in_process import OPEN, exports_of
 from tests.support.file_layers import SEAL, Blocks
 from tests.support.local_qu import LocalQu

@@ -7,7 +7,7 @@ from ipaddress import ip_address
 import pytest
 import trio
 
-from qunfs.locks.ranges import Kind
+from qunfs.client.locks.ranges import Kind
 from qunfs.nfsd.arrival_times import RECENT_S, ArrivalTime, CallExpired
 from qunfs.nfsd.locks.callbacks import PATIENCE_S, Callbacks
 from qunfs.nfsd.locks.cluster_locking import server_locks

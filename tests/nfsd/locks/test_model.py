@@ -24,7 +24,7 @@ GRACE_S = 10
 async def world(cluster, autojump_clock, monkeypatch):
     """Lockers poll more slowly than usual, since that is what simulated time costs."""
     for name in ("LISTEN_S", "EAGER_S"):
-        monkeypatch.setattr(f"qunfs.locks.recall_mailbox.{name}", 0.5)
+        monkeypatch.setattr(f"qunfs.client.locks.recall_mailbox.{name}", 0.5)
     monkeypatch.setattr("tests.nfsd.locks.servers.GRACE_S", GRACE_S)
     monkeypatch.setattr(os, "fsync", lambda _: None)
     monkeypatch.setattr("secrets.randbelow", Random(0).randrange)

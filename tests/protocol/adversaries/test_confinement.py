@@ -9,21 +9,19 @@ import msgpack
 import pytest
 
 from qunfs import cluster
-from qunfs.block_server.request_handler import RequestHandler, shown_head
-from qunfs.block_server.store import BlockStore
-from qunfs.blocks import messages as blocks
-from qunfs.blocks.names import name_of
+from qunfs.api.own_types import time_limit
+from qunfs.api.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome, register
+from qunfs.api.own_types.values import packed, unpacked
+from qunfs.net.blocks import messages as blocks
+from qunfs.net.blocks.names import name_of
 from qunfs.nfs.calls import changes_of
 from qunfs.nfs.types import sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import FIRST_COUNTER, ROOT, TOPOLOGY
 from qunfs.objects.lock_names import mailbox_of, revocation_list_of
+from qunfs.objects.own_type_ids import id_of
 from qunfs.objects.revocations import guard_of
 from qunfs.objects.state import ACCESS, DirectoryHeader, entry_key, pack_entry
-from qunfs.own_types import time_limit
-from qunfs.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome, register
-from qunfs.own_types.ids import id_of
-from qunfs.own_types.values import packed, unpacked
 from qunfs.protocol.model import messages
 from qunfs.protocol.model.change_feed_pages import START
 from qunfs.protocol.model.errors import MalformedMessage
@@ -35,6 +33,8 @@ from qunfs.protocol.model.protocol_numbers import is_outdated
 from qunfs.registers import messages as registers
 from qunfs.registers.records import key_of, new_record
 from qunfs.registers.variants import u_dissemination
+from qunfs.server.blocks.request_handler import RequestHandler, shown_head
+from qunfs.server.blocks.store import BlockStore
 from qunfs.server.registers import RegisterService
 from tests.support import shelf
 from tests.support.confined import (

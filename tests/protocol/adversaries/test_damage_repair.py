@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from qunfs.admin.salvage import dated, origin_of
-from qunfs.dump.version_choice import Disk
+from qunfs.maintenance.dump.version_choice import Disk
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ReplicaHistory, method
 from qunfs.protocol.model.messages import TOMBSTONE, Status, Type
 from qunfs.protocol.replica import sibling_records

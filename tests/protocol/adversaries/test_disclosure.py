@@ -6,7 +6,7 @@ from itertools import count
 
 import pytest
 
-from qunfs.delegation.caching_client import Mode
+from qunfs.client.delegation.caching_client import Mode
 from qunfs.nfs.calls import changes_of, parse_answer
 from qunfs.nfs.types import sattr3
 from qunfs.objects import REGISTRY

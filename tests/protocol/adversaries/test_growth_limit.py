@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from qunfs.delegation.caching_client import Mode
+from qunfs.client.delegation.caching_client import Mode
 from qunfs.net.tls import Peer
 from qunfs.nfs.calls import changes_of
 from qunfs.nfs.types import sattr3

@@ -8,6 +8,7 @@ from contextlib import suppress
 import pytest
 import trio
 
+from qunfs.maintenance.scan.object_lists import Census
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.evidence import Finding
@@ -23,7 +24,6 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
-from qunfs.scan.object_lists import Census
 from tests.protocol.adversaries.forgetting import Forgetting
 from tests.simulation.scripted import A
 from tests.support.records import timestamp

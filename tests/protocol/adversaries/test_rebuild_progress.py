@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 import trio
 
+from qunfs.maintenance.scan.lagging import refresh
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.history import (
     ZERO,
@@ -35,7 +36,6 @@ from qunfs.protocol.replica.replica_rebuild import WHOLE, Learning
 from qunfs.protocol.replica.state_machine import Origin
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.versions import VersionStore
-from qunfs.scan.lagging import refresh
 from tests.protocol.adversaries.disk_steps import learns_all_but_b
 from tests.protocol.adversaries.forgetting import Forgetting
 from tests.simulation.scripted import A, B, C

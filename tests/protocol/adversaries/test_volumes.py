@@ -9,6 +9,7 @@ from qunfs.objects import revocations
 from qunfs.objects.codes import nfsstat3
 from qunfs.objects.ids import FIRST_COUNTER, ROOT, TOPOLOGY, is_directory
 from qunfs.objects.lock_names import badge_of, mailbox_of
+from qunfs.objects.own_type_ids import id_of
 from qunfs.objects.rename import EXCHANGE
 from qunfs.objects.state import (
     ACCESS,
@@ -20,7 +21,6 @@ from qunfs.objects.state import (
     unpack_attributes,
 )
 from qunfs.objects.volumes import MAKE
-from qunfs.own_types.ids import id_of
 from qunfs.protocol.model.messages import Roll, Status, Type
 from qunfs.protocol.model.operation import CHAIN, GROUP, Code, Context
 from qunfs.protocol.store.interface import NO_ROWS, Overlay

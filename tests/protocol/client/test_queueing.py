@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from qunfs.adversary.adaptive_liars import KINDS
+from qunfs.bench.adversary.adaptive_liars import KINDS
 from qunfs.protocol.client import lease_recall
 from qunfs.protocol.client.queueing import Place, _Call
 from qunfs.protocol.client.repair import _RepairProgress

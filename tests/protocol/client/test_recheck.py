@@ -2,7 +2,7 @@
 
 import pytest
 
-from qunfs.delegation.caching_client import Mode
+from qunfs.client.delegation.caching_client import Mode
 from qunfs.nfs.calls import parse_answer
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.recheck import CachedAnswer

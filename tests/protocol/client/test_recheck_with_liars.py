@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from qunfs.delegation.caching_client import Mode
+from qunfs.client.delegation.caching_client import Mode
 from qunfs.nfs.calls import parse_answer
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.client.recheck import CachedAnswer

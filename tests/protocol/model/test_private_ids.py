@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from qunfs.delegation.caching_client import Mode
+from qunfs.client.delegation.caching_client import Mode
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3
 from qunfs.objects.genesis import genesis_rows

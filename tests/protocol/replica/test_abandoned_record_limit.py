@@ -6,10 +6,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.admin.scan_reports import _littering_lines, littering
 from qunfs.base._steps import text_of
-from qunfs.delegation.caching_client import Mode
-from qunfs.health.replicas import ClusterStatus
+from qunfs.client.delegation.caching_client import Mode
 from qunfs.objects.ids import FIRST_COUNTER, ROOT
 from qunfs.protocol.model.classify import Request
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ObjectHistorySet

@@ -7,7 +7,7 @@ from dataclasses import replace
 import msgpack
 import pytest
 
-from qunfs.delegation.caching_client import Mode
+from qunfs.client.delegation.caching_client import Mode
 from qunfs.fuse_client.binding.handlers import fuse_error
 from qunfs.nfs.types import nfsstat3
 from qunfs.nfsd.statuses import status_of

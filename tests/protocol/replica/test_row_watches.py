@@ -2,7 +2,7 @@
 
 import pytest
 
-from qunfs.locks.ranges import EVERYTHING
+from qunfs.client.locks.ranges import EVERYTHING
 from qunfs.objects.ids import ROOT, type_of
 from qunfs.objects.lock_names import CLIENT_BYTES, NAME_BYTES, badge_of
 from qunfs.objects.locks import PUBLISH

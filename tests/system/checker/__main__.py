@@ -14,7 +14,7 @@ import traceback
 from collections.abc import Sequence
 from pathlib import Path
 
-from qunfs.adversary.lying_blocks import KINDS
+from qunfs.bench.adversary.lying_blocks import KINDS
 from qunfs.bench.system import Interrupted, interruptible
 from tests.simulation.oracles import Violation
 from tests.system.checker.running import FAULTS, MOUNTS, Plan, run

@@ -14,7 +14,7 @@ from itertools import count
 from pathlib import Path
 from random import Random
 
-from qunfs.adversary.lying_blocks import lying
+from qunfs.bench.adversary.lying_blocks import lying
 from qunfs.cluster.config_updates import set_quota
 from qunfs.host import mounts, processes
 from qunfs.protocol.replica.read_leases import QUIET_S

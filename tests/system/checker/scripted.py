@@ -12,13 +12,13 @@ from collections.abc import Iterator, Sequence
 from itertools import count
 from pathlib import Path
 
-from qunfs.block_server.supervisor import block_pid
+from qunfs.client.vfs.journal import NAME, JournalFile
 from qunfs.cluster.config_updates import set_quota
 from qunfs.daemons.client_process import RECORD_SECONDS
 from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.replica.read_leases import QUIET_S
-from qunfs.vfs.journal import NAME, JournalFile
+from qunfs.server.blocks.supervisor import block_pid
 from tests.support.programs import PATIENCE_S, stopped
 from tests.system.checker import scripted_worker, slow_link
 from tests.system.checker.history import Call

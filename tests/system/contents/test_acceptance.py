@@ -13,13 +13,13 @@ import time
 import pytest
 import trio
 
-from qunfs.adversary.lying_blocks import lying
+from qunfs.bench.adversary.lying_blocks import lying
 from qunfs.bench.workloads.postmark import postmark
-from qunfs.block_server.supervisor import require_running
-from qunfs.blocks.client import BlockClient
-from qunfs.blocks.encryption import ContentsCipher
-from qunfs.blocks.names import BLOCK_BYTES, name_of
+from qunfs.client.blocks.client import BlockClient
+from qunfs.client.blocks.encryption import ContentsCipher
 from qunfs.host import mounts
+from qunfs.net.blocks.names import BLOCK_BYTES, name_of
+from qunfs.server.blocks.supervisor import require_running
 from tests.support.clusters import forget_proofs
 from tests.support.guest_tree import digests
 from tests.support.programs import eventually, needs

@@ -9,10 +9,10 @@ import time
 
 import pytest
 
-from qunfs.adversary.lying_blocks import lying
+from qunfs.bench.adversary.lying_blocks import lying
 from qunfs.cluster.config_updates import set_quota
 from qunfs.daemons import upkeep_run
-from qunfs.upkeep.schedule import JobRecord
+from qunfs.maintenance.upkeep.schedule import JobRecord
 from tests.support.programs import QUNFS, eventually, skip_without_fuse
 from tests.support.replicated_cluster import PATIENCE_S, opened, run, running
 from tests.support.syscalls import refused

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.block_server.supervisor import pid_file
 from qunfs.host import processes
+from qunfs.server.blocks.supervisor import pid_file
 from tests.support.guest import HOST, booted
 from tests.support.programs import PATIENCE_S, QUNFS, eventually, needs_fuse
 from tests.system.contents import sqlite_writer

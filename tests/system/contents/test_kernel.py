@@ -14,9 +14,9 @@ from fcntl import F_SETFL, LOCK_EX, LOCK_SH, LOCK_UN, fcntl, flock
 
 import pytest
 
-from qunfs.blocks.names import BLOCK_BYTES
 from qunfs.cluster.config_updates import add_client
 from qunfs.host import mounts
+from qunfs.net.blocks.names import BLOCK_BYTES
 from tests.support.file_io import ALL, READERS, by_mapping, by_read, by_sendfile, change, write_in_place
 from tests.support.programs import QUNFS, stopped
 from tests.support.replicated_cluster import FULL, PATIENCE_S, opened, run, running

@@ -17,9 +17,9 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.block_server.supervisor import block_pid
 from qunfs.fuse_client.binding import KERNEL_RELEASE
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
+from qunfs.server.blocks.supervisor import block_pid
 from tests.support.programs import eventually
 from tests.support.replicated_cluster import PATIENCE_S, opened, running
 

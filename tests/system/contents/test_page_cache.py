@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from qunfs.client.vfs.range_operations import FallocateMode
 from qunfs.cluster.config_updates import set_quota
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from qunfs.host import mounts
-from qunfs.vfs.range_operations import FallocateMode
 from tests.support.file_io import ALL, READERS
 from tests.support.programs import eventually
 from tests.support.replicated_cluster import opened, running

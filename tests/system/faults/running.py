@@ -20,7 +20,7 @@ import trio
 
 from qunfs import cluster
 from qunfs.bench import system
-from qunfs.driver.client import open_client
+from qunfs.client.driver.client import open_client
 from qunfs.host import processes
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
@@ -274,7 +274,7 @@ class Run:
             processes.kill(self.made, move.who)
         if move.what is What.LIE:
             words = [*self._durability(move.who), "--kind", move.kind]
-            processes.start(self.made, move.who, words, module="qunfs.adversary.malevolent")
+            processes.start(self.made, move.who, words, module="qunfs.bench.adversary.malevolent")
         else:
             processes.start(self.made, move.who, self._durability(move.who))
 

@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 
-from qunfs.adversary import malevolent
+from qunfs.bench.adversary import malevolent
 from qunfs.bench.workloads.postmark import postmark
 from qunfs.bench.workloads.postmark.postmark import Counts
 from qunfs.cli.status import status
@@ -93,7 +93,7 @@ def test_postmark_counts_right_and_the_liar_is_named(
     scratch.mkdir()
     forget_proofs(six)
     processes.stop(six, [LIAR])
-    processes.start_and_wait(six, [LIAR], ["--kind", kind, *ASYNC], module="qunfs.adversary.malevolent")
+    processes.start_and_wait(six, [LIAR], ["--kind", kind, *ASYNC], module="qunfs.bench.adversary.malevolent")
     command = [sys.executable, "-m", "qunfs.cli.main", "mount", str(six.directory), str(mountpoint)]
     subprocess.run(command, check=True, capture_output=True, timeout=PATIENCE_S)
     try:

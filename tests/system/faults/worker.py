@@ -23,7 +23,7 @@ import msgpack
 import trio
 
 from qunfs import cluster
-from qunfs.driver.client import QuClient, open_client
+from qunfs.client.driver.client import QuClient, open_client
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.operation import Call, Credentials

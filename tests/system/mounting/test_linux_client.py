@@ -16,10 +16,10 @@ from pathlib import Path
 import pytest
 import trio
 
-from qunfs.driver.client import open_client
+from qunfs.client.driver.client import open_client
+from qunfs.maintenance.snapshots.tree_diff import follow, parse_path
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
-from qunfs.snapshots.tree_diff import follow, parse_path
 from tests.support.acls import ACCESS, DEFAULT, SHARED, setfacl
 from tests.support.guest import HOST, Guest, booted
 from tests.support.guest_tree import LARGE, TREE, digests, plant, toolchain

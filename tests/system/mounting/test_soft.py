@@ -13,11 +13,11 @@ import trio
 import trio.testing
 
 from qunfs.bench.system import System, mount
-from qunfs.block_server.supervisor import block_pid
+from qunfs.client.vfs.cheap_lock import CheapLock
 from qunfs.fuse_client.binding import interrupts
 from qunfs.host import mounts, processes
 from qunfs.protocol.model.errors import LocalError
-from qunfs.vfs.cheap_lock import CheapLock
+from qunfs.server.blocks.supervisor import block_pid
 from tests.support.clusters import temporary_replicas
 from tests.support.mount_namespace import PATIENCE_S
 from tests.support.programs import needs_fuse, stopped

@@ -25,6 +25,7 @@ import pytest
 from qunfs import native
 from tests.support.private_network import HOST_PROGRAMS, PrivateNetwork, private_site
 from tests.support.programs import eventually
+from tests.support.sources import LINKED, python_files
 
 _PACKAGES = f"lib/python{sysconfig.get_python_version()}/site-packages"
 _BOOT_ID = "cat /proc/sys/kernel/random/boot_id"
@@ -52,11 +53,12 @@ class Hosts:
                 f"#!{inside}/bin/python\nfrom {entry.replace(':', ' import ')}\nmain()\n"
             )
             (outside / "bin" / script).chmod(0o755)
-        compileall.compile_dir(source / "qunfs", quiet=1)  # the hosts cannot write there
+        for path in python_files(source):
+            compileall.compile_file(path, quiet=1)  # the hosts cannot write there
         binding = source / "qunfs/fuse_client/binding"
         runpy.run_path(str(binding / "hooks_library.py"))["build"](binding)
         self._binds[inside] = outside
-        for part in ("qunfs", "build/native"):
+        for part in ("qunfs", *LINKED, "build/native"):
             if (source / part).exists():
                 (outside / _PACKAGES / part).mkdir(parents=True)
                 self._binds[f"{inside}/{_PACKAGES}/{part}"] = (source / part).resolve()

@@ -11,11 +11,11 @@ from functools import partial
 import trio
 
 from qunfs.admin import resize as command
+from qunfs.admin.health.direct_queries import status_as
 from qunfs.admin.resize import as_key
 from qunfs.cli.main import main
 from qunfs.cluster import resizing
-from qunfs.health.direct_queries import status_as
-from qunfs.mirror.copy_progress import CopyProgress
+from qunfs.maintenance.mirror.copy_progress import CopyProgress
 from tests.support.programs import eventually
 
 

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
+from qunfs.admin.health.replicas import ClusterStatus, clock_correction_s, what_is_missing
+from qunfs.admin.health.replicas import clock_warnings as complaints
 from qunfs.cluster import Cluster
-from qunfs.health.replicas import ClusterStatus, clock_correction_s, what_is_missing
-from qunfs.health.replicas import clock_warnings as complaints
 from tests.support import clusters
 from tests.support.other_clock import AHEAD_S
 from tests.support.programs import needs_fuse, qunfs

@@ -15,10 +15,10 @@ import pytest
 import trio
 
 from qunfs import cluster
+from qunfs.client.driver.registers import open_registers
 from qunfs.cluster import config_updates
-from qunfs.driver.registers import open_registers
 from qunfs.host import mounts, processes
-from qunfs.upkeep import mount_heartbeats
+from qunfs.maintenance.upkeep import mount_heartbeats
 from tests.compat.released.looking import nfs_server
 from tests.support.clusters import up
 from tests.support.commands import here, told

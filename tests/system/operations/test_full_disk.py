@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
+from qunfs.admin.health.codes import Code
+from qunfs.admin.health.problems import problems
 from qunfs.cluster import Cluster
-from qunfs.health.codes import Code
-from qunfs.health.problems import problems
 from qunfs.host import mounts, processes
 from tests.support import disks
 from tests.support.commands import here

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.delegation.lease_lifecycle import UPDATES_BEFORE
+from qunfs.client.delegation.lease_lifecycle import UPDATES_BEFORE
 from tests.support.clusters import mounted
 from tests.support.programs import PATIENCE_S, eventually
 from tests.system.operations.one_replica import OneReplica, one_replica, waits

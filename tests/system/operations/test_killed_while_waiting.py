@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 import trio
 
+from qunfs.client.vfs.cheap_lock import may_give_up
 from qunfs.fuse_client.binding.interrupts import LOOK_S, SIGNALLED_S, interrupted, interruptible, watch
 from qunfs.fuse_client.binding.session import HIDE_CALLERS
 from qunfs.host.thread_status import is_dying
-from qunfs.vfs.cheap_lock import may_give_up
 from tests.support.programs import PATIENCE_S, eventually
 from tests.system.operations.one_replica import OneReplica, one_replica, waits
 

@@ -9,9 +9,9 @@ import pytest
 import trio
 
 from qunfs import cluster
+from qunfs.client.driver.client import open_client
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import TCP_ONLY
-from qunfs.driver.client import open_client
 from qunfs.host import processes
 from qunfs.net.unix_sockets import NAME
 from qunfs.objects import REGISTRY

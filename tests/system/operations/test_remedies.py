@@ -10,10 +10,10 @@ import lmdb
 import pytest
 
 from qunfs import cluster
+from qunfs.admin.health import proofs
+from qunfs.admin.health.collect import collect_servers
+from qunfs.admin.health.replicas import PROOF_FIELDS
 from qunfs.admin.servers import stop_upkeep
-from qunfs.health import proofs
-from qunfs.health.collect import collect_servers
-from qunfs.health.replicas import PROOF_FIELDS
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import ASYNC, started

@@ -2,8 +2,8 @@
 
 import pytest
 
+from qunfs.admin.health.status_queries import ask
 from qunfs.cluster import config_updates
-from qunfs.health.status_queries import ask
 from qunfs.host import processes, reloading
 from tests.support.clusters import temporary_replicas
 from tests.support.programs import eventually

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from qunfs import cluster
-from qunfs.block_server.supervisor import require_running
-from qunfs.blocks.placing import preference
 from qunfs.cluster import Cluster
+from qunfs.net.blocks.placing import preference
+from qunfs.server.blocks.supervisor import require_running
 from tests.support.clusters import running, started
 from tests.support.programs import QUNFS
 from tests.support.upkeep_cluster import UpkeepCluster, User, said_here

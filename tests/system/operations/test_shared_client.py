@@ -7,12 +7,12 @@ from contextlib import closing
 import pytest
 import trio
 
-from qunfs.driver.registers import open_registers
+from qunfs.client.driver.registers import open_registers
 from qunfs.host.mounts import MountRecord
 from qunfs.host.processes import raise_descriptor_limit
+from qunfs.maintenance.upkeep import mount_heartbeats, notices
 from qunfs.net.limits import DEFAULT_NETWORK_LIMITS
 from qunfs.net.tls import Peer
-from qunfs.upkeep import mount_heartbeats, notices
 from tests.support.clusters import ASYNC, up
 from tests.support.programs import done, qunfs
 from tests.support.reactors import Node, poll_until

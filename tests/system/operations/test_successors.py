@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from qunfs.admin.health.status_queries import ask
 from qunfs.cluster import Cluster, load
-from qunfs.health.status_queries import ask
 from qunfs.host import processes
 from tests.support import clusters
 from tests.support.bundles import bundle_of, unpacked

@@ -16,6 +16,7 @@ from qunfs.bench.system import temporary_directory
 from qunfs.fuse_client.binding import hooks_library
 from tests.support.namespaces import with_own_mounts
 from tests.support.programs import needs, needs_fuse
+from tests.support.sources import LINKED, package_files
 from tests.system.packaging.environments import Environment, build, git, run
 
 pytestmark = pytest.mark.full
@@ -45,12 +46,13 @@ def source(place: Path) -> Path:
     """The sdist, unpacked."""
     checkout = place / "checkout"
     made = shutil.ignore_patterns("*.pyc.*", "hooks-*")  # by the processes of other tests
-    for folder in ("qunfs", "scripts"):
-        shutil.copytree(native.ROOT / folder, checkout / folder, ignore=made)
+    for folder in ("qunfs", *LINKED, "scripts"):
+        if (native.ROOT / folder).exists():  # An unpacked sdist has no links.
+            shutil.copytree(native.ROOT / folder, checkout / folder, symlinks=True, ignore=made)
     for file in filter(Path.is_file, native.ROOT.iterdir()):
         shutil.copy(file, checkout)
-    (checkout / "qunfs/deploy/new").mkdir(parents=True)
-    (checkout / "qunfs/deploy/new/some@.service").touch()
+    (checkout / "qunfs/admin/deploy/new").mkdir(parents=True)
+    (checkout / "qunfs/admin/deploy/new/some@.service").touch()
     sdist, _ = build("sdist", checkout, place / "sdist", SETUPTOOLS_SCM_PRETEND_VERSION=VERSION)
     run("tar", "xf", sdist, cwd=place)
     return place / RELEASE
@@ -92,11 +94,18 @@ def as_ordinary_user(installed: Environment, scratch: Path, mode: str) -> list[s
 
 def test_the_wheel_has_all_of_qunfs_and_takes_no_other_name(wheel: Path, place: Path) -> None:
     checkout, names = place / "checkout", names_in(wheel)
-    files = [file for file in (checkout / "qunfs").rglob("*") if file.is_file() and file.parent.name != "__pycache__"]
-    assert {str(file.relative_to(checkout)) for file in files} - names == set()
+    assert {str(file.relative_to(checkout)) for file in package_files(checkout)} - names == set()
     assert f"qunfs/fuse_client/binding/{hooks_library.file_name()}" in names
     tops = {Path(name.partition("/")[0]).stem for name in names}
     assert tops == {"qunfs", RELEASE}
+    with ZipFile(wheel) as archive:
+        assert len(archive.namelist()) == len(names)
+
+
+def test_the_sdist_has_each_file_once(source: Path) -> None:
+    for name in LINKED:
+        assert (source / "qunfs" / name / "__init__.py").is_file()
+        assert not (source / name).exists()
 
 
 @pytest.mark.long

@@ -10,6 +10,7 @@ from packaging.version import Version
 
 from qunfs import native
 from qunfs.fuse_client.binding import hooks_library
+from tests.support.sources import LINKED
 from tests.system.packaging.environments import Environment, git, run
 
 pytestmark = pytest.mark.long
@@ -44,6 +45,7 @@ def test_upgrade_installs_the_new_code_and_leaves_none_of_the_old(tmp_path: Path
     old, new = install(RELEASED), install("HEAD")
     assert old == Version("0.1.0") < Version(new.public)
     assert [path.name for path in made.packages.glob("qunfs-*")] == [f"qunfs-{new}.dist-info"]
-    committed = git(native.ROOT / "qunfs", "ls-tree", "-r", "--name-only", "HEAD").splitlines()
+    listed = git(native.ROOT, "ls-tree", "-r", "--name-only", "HEAD", "qunfs", *LINKED).splitlines()
+    committed = {name.removeprefix("qunfs/") for name in listed}.difference(LINKED)
     library = f"fuse_client/binding/{hooks_library.file_name()}"
     assert files_below(made.packages / "qunfs") == {*committed, "version.txt", library}

@@ -16,9 +16,9 @@ from itertools import count, cycle
 from pathlib import Path
 from random import Random
 
-from qunfs.block_server.supervisor import block_pid
 from qunfs.host.processes import replica_pid
 from qunfs.native import ROOT
+from qunfs.server.blocks.supervisor import block_pid
 from tests.support.clusters import temporary_replicas
 from tests.support.programs import PATIENCE_S, stopped
 from tests.support.replicated_cluster import ReplicatedCluster, opened

@@ -10,11 +10,11 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from qunfs import cluster
+from qunfs.admin.health import collect
+from qunfs.admin.health.replicas import ClusterStatus
+from qunfs.admin.metrics import endpoint
+from qunfs.admin.metrics.replica import ReplicaMetrics
 from qunfs.cluster import Cluster
-from qunfs.health import collect
-from qunfs.health.replicas import ClusterStatus
-from qunfs.metrics import endpoint
-from qunfs.metrics.replica import ReplicaMetrics
 from qunfs.net.tls import Peer
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.server.peer_links import PeerLinks
@@ -42,7 +42,7 @@ def answers(six: Cluster, monkeypatch: pytest.MonkeyPatch) -> Answers:
     def ask(*_: object) -> list[dict[str, Any] | None]:
         return [said.get(server, {"unreached": []}) for server in range(six.n)]
 
-    monkeypatch.setattr("qunfs.health.direct_queries.status_as", lambda *_: ClusterStatus(six, ask()))
+    monkeypatch.setattr("qunfs.admin.health.direct_queries.status_as", lambda *_: ClusterStatus(six, ask()))
     monkeypatch.setattr(collect, "run_probe", AsyncMock())
     return said
 
@@ -194,7 +194,7 @@ def test_packets_that_vanish_on_an_idle_link_show(
         return {sample.labels["peer"]: sample.value for sample in reaches.samples}["1"]
 
     monkeypatch.setattr(endpoint, "serve", Mock())
-    monkeypatch.setattr("qunfs.metrics.replica.MetricsChannel", lambda: Mock(ask=pair[0].status))
+    monkeypatch.setattr("qunfs.admin.metrics.replica.MetricsChannel", lambda: Mock(ask=pair[0].status))
     metrics = ReplicaMetrics(six, 0, "0")
     metrics._service = pair[0]
     serve_until(pair, lambda: all(len(service._origins) == 2 for service in pair))

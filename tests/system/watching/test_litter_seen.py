@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.health.status_queries import with_client
+from qunfs.admin.health.status_queries import with_client
 from qunfs.host import processes
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
 from tests.support.commands import ASYNC, fits, here, told

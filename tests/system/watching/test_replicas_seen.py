@@ -12,13 +12,13 @@ import trio
 
 from qunfs import cluster
 from qunfs.admin import empty_start, inspect
+from qunfs.admin.health.replicas import ClusterStatus, progress
+from qunfs.admin.health.status_queries import ask, with_client
 from qunfs.cli import text_layout
 from qunfs.cli.inspect_view import describe, lines
+from qunfs.client.driver import base
+from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster, config_updates
-from qunfs.driver import base
-from qunfs.driver.client import QuClient
-from qunfs.health.replicas import ClusterStatus, progress
-from qunfs.health.status_queries import ask, with_client
 from qunfs.host import processes
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
@@ -119,7 +119,7 @@ def test_a_liar_stands_out(six: Cluster, patient: None, kind: str, state: str) -
     mkdir(six, kind.encode())
     honest = told("inspect", six.directory, kind)
     liar = honest["records"][0]["held_by"][0]
-    restart(six, liar, "--kind", kind, module="qunfs.adversary.malevolent")
+    restart(six, liar, "--kind", kind, module="qunfs.bench.adversary.malevolent")
     await_all(six)
     seen = told("inspect", six.directory, kind)
     assert [server for server, its in enumerate(states(seen)) if its == state] == [liar]

@@ -15,7 +15,7 @@ import pytest
 import trio
 
 from qunfs import cluster
-from qunfs.adversary import adaptive_liars, malevolent, malevolent_client
+from qunfs.bench.adversary import adaptive_liars, malevolent, malevolent_client
 from qunfs.bench.harness.closed_loop import Schedule, run_loops
 from qunfs.bench.harness.latencies import unpacked
 from qunfs.bench.harness.runs import Timing
@@ -102,7 +102,7 @@ def attacker(system: System, *words: str) -> "subprocess.Popen[str]":
     command = [
         sys.executable,
         "-m",
-        "qunfs.adversary.malevolent_client",
+        "qunfs.bench.adversary.malevolent_client",
         str(system.cluster.directory),
         "--client",
         "client-2",

@@ -10,11 +10,11 @@ from dataclasses import replace
 import pytest
 import typer
 
+from qunfs.bench.commands.target_options import by_rival, pids_of
 from qunfs.bench.harness.mounting import NoServers
 from qunfs.bench.harness.targets import BenchmarkTarget, adjust_disturbance, processes_behind, rival, set_shares
 from qunfs.bench.workloads.work.line import delay_line, forward
 from qunfs.bench.workloads.work.reading import OPENS, ReaderMount, ReadingJob, stale_opens
-from qunfs.cli.bench.target_options import by_rival, pids_of
 from qunfs.protocol.model.errors import LocalError
 
 

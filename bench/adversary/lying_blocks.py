@@ -1,0 +1,144 @@
+"""Run a block server that lies: ``python -m qunfs.bench.adversary.lying_blocks DIR --server I --kind wrong``.
+
+It kills the honest block server and uses its store.  The replica then starts a new honest one, which waits until the
+lying one exits.
+"""
+
+import argparse
+import contextlib
+import math
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from qunfs.cluster import Client, Cluster, load
+from qunfs.host import processes
+from qunfs.net.blocks.messages import GET, PUT, Request, SpaceNotice, Status
+from qunfs.net.connection import Connection
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.server.blocks import process
+from qunfs.server.blocks.request_handler import Answer, RequestHandler
+from qunfs.server.blocks.service import BlockService
+from qunfs.server.blocks.store import BlockStore
+from qunfs.server.blocks.supervisor import block_pid
+
+KINDS: Final = {
+    "wrong": "changes a byte of each block",
+    "old": "serves another block that it has seen before",
+    "none": "acknowledges puts, keeps nothing and serves nothing",
+    "silent": "never answers",
+    "slow": "takes a tenth of a second for each request",
+    "full": "claims that its disk is full",
+    "near": "answers queries at once, so that it seems near, but takes a tenth of a second for each block",
+    "trickle": "sends its replies over TCP at 32 KiB a second",
+}
+_TRICKLE_BYTES_PER_S: Final = 32 << 10
+_APPENDING: Final = os.O_WRONLY | os.O_APPEND
+"""Flags for appending without O_CREAT, so that the ``--while`` file is not recreated just after its removal."""
+
+
+class Liar(RequestHandler):
+    """A block server's request handler that misbehaves in one of the ways in KINDS."""
+
+    def __init__(self, kind: str, store: BlockStore, quorums: QuorumSystem, cue: Path | None = None) -> None:
+        """Initialize the handler.
+
+        With ``cue``, it lies only while that file exists, and appends a byte to it for each PUT or GET in that time.
+        """
+        super().__init__(store, quorums)
+        self._kind, self._last, self._cue = kind, b"", cue
+
+    def answer(self, client: Client, request: Request) -> Answer | None:
+        """Return the possibly false reply to a request, or None to send nothing."""
+        if not self.is_lying():
+            return super().answer(client, request)
+        if self._cue is not None and request.kind in (PUT, GET):
+            with contextlib.suppress(FileNotFoundError), open(os.open(self._cue, _APPENDING), "wb") as tally:
+                tally.write(b".")
+        if self._kind == "silent":
+            return None
+        if self._kind == "slow" or (self._kind == "near" and request.kind in (PUT, GET)):
+            time.sleep(0.1)
+        if request.kind == PUT and self._kind in ("none", "full"):
+            return Status.OK if self._kind == "none" else Status.FULL, b""
+        honest = super().answer(client, request)
+        return self._served(honest) if honest is not None and request.kind == GET else honest
+
+    def left(self, client: Client, disk_bytes: int) -> SpaceNotice:
+        """Return the free space to report, as if the disk were full while lying as ``full``."""
+        return super().left(client, 0 if self._kind == "full" and self.is_lying() else disk_bytes)
+
+    def is_lying(self) -> bool:
+        """Return whether the server misbehaves at present."""
+        return self._cue is None or self._cue.exists()
+
+    def _served(self, honest: Answer) -> Answer:
+        old, self._last = self._last, honest[1]
+        match self._kind:
+            case "wrong":
+                return Status.OK, bytes(byte ^ 1 for byte in self._last[:1]) + self._last[1:]
+            case "old":
+                return Status.OK, old
+            case "none":
+                return Status.MISSING, b""
+        return honest
+
+
+class _TricklingService(BlockService):
+    def on_frames(self, batch: list[tuple[Connection, bytes]]) -> None:
+        assert isinstance(self._answerer, Liar)
+        for connection, _ in batch:
+            connection.limit_rate(_TRICKLE_BYTES_PER_S if self._answerer.is_lying() else math.inf)
+        super().on_frames(batch)
+
+
+@contextlib.contextmanager
+def lying(cluster: Cluster, server: int, kind: str) -> Iterator[int]:
+    """Run a lying block server in place of the honest one for the ``with`` block, and yield its process id."""
+    arguments = [str(cluster.directory), "--server", str(server), "--kind", kind]
+    env = {**os.environ, processes.SERVER_SET: str(cluster.server_set)}
+    with subprocess.Popen([sys.executable, "-m", __name__, *arguments], stdin=subprocess.DEVNULL, env=env) as child:
+        try:
+            end = time.monotonic() + processes.START_SECONDS_MAX
+            while (pid := block_pid(cluster, server)) != child.pid:
+                if child.poll() is not None or time.monotonic() > end:
+                    raise LocalError(f"the liar did not take the place of block server {server}")
+                if pid is not None:  # An honest server may have started after the liar checked for one.
+                    processes.send_signal(pid, signal.SIGKILL)
+                time.sleep(processes.POLL_SECONDS)
+            yield child.pid
+        finally:
+            child.kill()
+
+
+def main() -> int:
+    """Run the lying block server until it is killed."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("directory")
+    parser.add_argument("--server", type=int, required=True)
+    parser.add_argument("--kind", choices=KINDS, required=True, help="; ".join(map(" ".join, KINDS.items())))
+    parser.add_argument(
+        "--while",
+        dest="cue",
+        type=Path,
+        metavar="FILE",
+        help="lie only while FILE exists; append a byte to it per put or get",
+    )
+    given = parser.parse_args()
+    cluster = processes.set_to_serve(load(given.directory), given.server)
+    if (honest := block_pid(cluster, given.server)) is not None:
+        processes.send_signal(honest, signal.SIGKILL)
+        processes.wait_gone([honest], processes.STOP_SECONDS_MAX)
+    service = _TricklingService if given.kind == "trickle" else BlockService
+    return process.run(cluster, given.server, False, partial(Liar, given.kind, cue=given.cue), make_service=service)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

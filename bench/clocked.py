@@ -1,0 +1,355 @@
+"""Run a server or mount with :mod:`qunfs.bench.clocks`: ``python -m qunfs.bench.clocked CLOCKS MODULE ARGUMENTS...``.
+
+This replaces the sockets and the epoll objects of the process, and of the qunfs processes that it starts.
+"""
+
+import contextlib
+import ctypes
+import fcntl
+import heapq
+import os
+import runpy
+import select
+import socket
+import struct
+import subprocess
+import sys
+import termios
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Any, Final
+
+from qunfs.bench.clocks import (
+    CLIENT_CORE,
+    DELAY_S,
+    FIRST_STAMP,
+    FLAGS,
+    HOP_S,
+    IS_PACED,
+    PAUSED_S,
+    SLOWDOWN,
+    STAMPS,
+    STOPPED_AT,
+    SharedClocks,
+)
+from qunfs.cluster.model import TCP_ONLY
+from qunfs.net import handshake
+from qunfs.net.connection import Connection
+
+_SERVERS_S_MAX: Final = 1.0
+"""How long the mount's clock stays stopped for a server that does not handle its input, as when it was just killed."""
+_BLOCKED: Final = 2
+"""The flag of a connection whose server may read no more until the mount has read, so the mount must not wait."""
+_EARLY_S: Final = 5e-6
+"""How early a timer may fire, because the clock still stands while it is being set."""
+_TIMER: Final = struct.Struct("@4l")
+_libc: Final = ctypes.PyDLL(None)
+_epoll: Final = select.epoll
+_send, _recv = socket.socket.send, socket.socket.recv
+
+
+class _Socket(socket.socket):
+    """A TCP socket that publishes the time at which its data arrives."""
+
+    def __init__(self, connected: socket.socket, clocks: SharedClocks, leads_to_server: bool) -> None:
+        super().__init__(fileno=connected.detach())
+        self.setblocking(False)
+        ports = self.getsockname()[1], 0
+        with contextlib.suppress(OSError):  # The peer may be gone already.
+            ports = ports[0], self.getpeername()[1]
+        self._out, self._in = (FIRST_STAMP + hash(pair) % (STAMPS - FIRST_STAMP) for pair in (ports, ports[::-1]))
+        self._clocks, self._values, self._leads_to_server = clocks, clocks.values, leads_to_server
+
+    def send(self, data: Any, _flags: int = 0, /) -> int:
+        return self._send_at(time.monotonic(), data)
+
+    def sendmsg(self, buffers: Iterable[Any], *_: Any) -> int:
+        return self.send(b"".join(buffers))
+
+    def _send_at(self, now: float, data: Any) -> int:
+        values = self._values
+        values[self._out] = now + values[HOP_S] + (0.0 if self._leads_to_server else values[DELAY_S])
+        if self._leads_to_server:
+            flags, flag = self._clocks.flags, self._out % FLAGS
+            flags[flag] = flags[flag] or 1
+        return _send(self, data)
+
+
+class _Server:
+    """A server's own clock."""
+
+    def __init__(self, clocks: SharedClocks) -> None:
+        self.clocks, self.now, self._used_s = clocks, 0.0, time.process_time()
+        self.unhandled: set[int] = set()
+        """The flags of the connections that this server has read since it was last idle."""
+
+    def leave_client_core(self) -> None:
+        """Move all threads to the other cores.  A server may start on any, which is faster."""
+        cores = os.sched_getaffinity(0) - {int(self.clocks.values[CLIENT_CORE])}
+        for thread in os.listdir("/proc/self/task") if cores else ():
+            with contextlib.suppress(ProcessLookupError):
+                os.sched_setaffinity(int(thread), cores)
+
+    def advance(self, at_least: float = 0.0) -> float:
+        """Add the processor time since the last call, and return the time."""
+        before, self._used_s = self._used_s, time.process_time()
+        self.now = max(at_least, self.now + self.clocks.values[SLOWDOWN] * (self._used_s - before))
+        return self.now
+
+    def sync(self, real: Callable[[int], None], file: int) -> None:
+        """Sync a file, and add the time that it took.  No other server uses the disk meanwhile."""
+        self.advance()
+        began = time.monotonic()
+        real(file)
+        self.now, self._used_s = self.now + time.monotonic() - began, time.process_time()
+
+    def pace(self) -> None:
+        """If the server is paced, sleep until the real time has caught up with its clock."""
+        if self.clocks.values[IS_PACED] and (ahead_s := self.advance() - time.monotonic()) > 0:
+            time.sleep(ahead_s)
+            self._used_s = time.process_time()
+
+
+class _ServerSocket(_Socket):
+    """A server's socket, which moves its clock to the arrival of what it reads."""
+
+    def __init__(self, connected: socket.socket, server: _Server, leads_to_server: bool) -> None:
+        super().__init__(connected, server.clocks, leads_to_server)
+        self._server = server
+
+    def send(self, data: Any, _flags: int = 0, /) -> int:
+        self._server.pace()
+        flags, flag, sent = self._clocks.flags, self._in % FLAGS, 0
+        try:
+            sent = self._send_at(self._server.advance(), data)
+            return sent
+        finally:
+            if sent < len(data):
+                flags[flag] = _BLOCKED
+            elif flags[flag] == _BLOCKED:
+                flags[flag] = 0
+
+    def recv(self, size: int, _flags: int = 0, /) -> bytes:
+        self._server.advance(self._values[self._in])
+        self._server.unhandled.add(self._in % FLAGS)
+        return _recv(self, size)
+
+
+class _ServerEpoll:
+    """A server's epoll object, which tells the mount when the server is idle."""
+
+    def __init__(self, server: _Server) -> None:
+        self._server, self._real = server, _epoll()
+        server.leave_client_core()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._real, name)
+
+    def poll(self, timeout_s: float = -1, most: int = -1) -> list[tuple[int, int]]:
+        server = self._server
+        if (events := self._real.poll(0, most)) or not timeout_s:  # With input left, the server is not idle.
+            return events
+        while server.unhandled:
+            server.clocks.flags[server.unhandled.pop()] &= _BLOCKED
+        events = self._real.poll(timeout_s, most)
+        server.advance(0.0 if events else server.clocks.now())
+        return events
+
+
+class _MountEpoll:
+    """A mount's epoll object, which reports a reply only when it is due.  A timer makes it readable then."""
+
+    def __init__(self, clocks: SharedClocks) -> None:
+        self._clocks, self._real = clocks, _epoll()
+        self.sockets: dict[int, _MountSocket] = {}
+        self.due: list[tuple[float, int, int]] = []
+        """A heap of (time, descriptor, events).  No events mean that the socket's held output is to be sent."""
+        self._timer: int = _libc.timerfd_create(time.CLOCK_MONOTONIC, os.O_CLOEXEC)
+        self._is_set = False
+        self._real.register(self._timer, select.EPOLLIN)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._real, name)
+
+    def register(self, fd: int, events: int) -> None:
+        self._real.register(fd, events | select.EPOLLET * (fd in self.sockets))
+
+    def modify(self, fd: int, events: int) -> None:
+        self._real.modify(fd, events | select.EPOLLET * (fd in self.sockets))
+
+    def unregister(self, fd: int) -> None:
+        self.sockets.pop(fd, None)
+        self._real.unregister(fd)
+
+    def poll(self, timeout_s: float = -1, most: int = -1) -> list[tuple[int, int]]:
+        events, began, values = self._real.poll(timeout_s, most), time.monotonic(), self._clocks.values
+        if not (events or self.due):
+            return events
+        now, ready, releasing = began - values[PAUSED_S], dict(self.note(events)), []
+        while self.due and self.due[0][0] <= now + _EARLY_S:
+            _, fd, mask = heapq.heappop(self.due)
+            if fd in self.sockets and mask:
+                ready[fd] = ready.get(fd, 0) | mask
+                self.sockets[fd].allow(now + _EARLY_S)
+            elif fd in self.sockets:
+                releasing.append(self.sockets[fd])
+        self.set_timer(now)
+        values[PAUSED_S] += time.monotonic() - began
+        for one in releasing:
+            one.release()
+        return list(ready.items())
+
+    def note(self, events: list[tuple[int, int]]) -> list[tuple[int, int]]:
+        """Schedule the events of the servers' sockets, which are reported only once.  Return the others."""
+        for fd, mask in events:
+            if fd in self.sockets:
+                if mask & select.EPOLLOUT:
+                    heapq.heappush(self.due, (0.0, fd, select.EPOLLOUT))
+                if mask := mask & ~select.EPOLLOUT:
+                    heapq.heappush(self.due, (self.sockets[fd].note_input(has_ended=mask != select.EPOLLIN), fd, mask))
+        return [event for event in events if event[0] not in self.sockets and event[0] != self._timer]
+
+    def set_timer(self, now: float) -> None:
+        """Set the timer to what is due next."""
+        if self.due or self._is_set:
+            left_ns = max(1, int((self.due[0][0] - now) * 1e9)) if self.due else 0
+            _libc.timerfd_settime(self._timer, 0, _TIMER.pack(0, 0, *divmod(left_ns, 10**9)), None)
+            self._is_set = bool(self.due)
+
+
+class _MountSocket(_Socket):
+    """A mount's socket, which stops the clock while the servers work, and withholds replies until they are due."""
+
+    def __init__(self, connected: socket.socket, clocks: SharedClocks, own: int, polls: dict[int, _MountEpoll]) -> None:
+        """Wrap a socket.  ``polls`` has all the mount's epoll objects by descriptor, and ``own`` is this socket's."""
+        super().__init__(connected, clocks, True)
+        self._poll, self._polls, self._fd = polls[own], polls, self.fileno()
+        self._poll.sockets[self._fd] = self
+        self._arrivals: deque[tuple[float, int]] = deque()
+        """The time at which each piece of input is due, and the total of bytes up to its end."""
+        self._read = self._allowed = 0
+        self._held = b""
+
+    def send(self, data: Any, _flags: int = 0, /) -> int:
+        values = self._values
+        now, free_at = time.monotonic() - values[PAUSED_S], values[self._in] - 2 * values[HOP_S] - values[DELAY_S]
+        if not self._held and free_at <= now:
+            return self._send_and_wait(now, data)
+        # A server that is still busy would take all that has arrived meanwhile as one batch.
+        if not self._held:
+            self._schedule(free_at, 0)
+        self._held += data
+        return len(data)
+
+    def release(self) -> None:
+        """Send the output that was held for a busy server."""
+        try:
+            self._held = self._held[self._send_and_wait(self._clocks.now(), self._held) :]
+        except BlockingIOError:
+            pass
+        except OSError:  # The reader notices that the peer is gone.
+            self._held = b""
+        if self._held:
+            self._schedule(0.0, 0)
+
+    def _schedule(self, at: float, mask: int) -> None:
+        heapq.heappush(self._poll.due, (at, self._fd, mask))
+        self._poll.set_timer(self._clocks.now())
+
+    def _send_and_wait(self, now: float, data: Any) -> int:
+        values, flags = self._values, self._clocks.flags
+        try:
+            return self._send_at(now, data)
+        finally:
+            # Count this thread's time only, because the job may get the core meanwhile, as it would on a real client.
+            began, used_s = time.monotonic(), time.thread_time()
+            values[STOPPED_AT] = began - values[PAUSED_S]
+            while flags.find(b"\1", 0, FLAGS) >= 0:
+                if time.monotonic() > began + _SERVERS_S_MAX:
+                    flags[:FLAGS] = bytes(FLAGS)
+            self._poll.note(self._poll._real.poll(0))
+            now = time.monotonic() - values[PAUSED_S] - (time.thread_time() - used_s)
+            for poll in self._polls.values():
+                poll.set_timer(now)
+            values[PAUSED_S] += time.thread_time() - used_s
+            values[STOPPED_AT] = 0.0
+
+    def note_input(self, has_ended: bool) -> float:
+        """Record the input that the kernel has now, and return the time at which it is due."""
+        (waiting,) = struct.unpack("i", fcntl.ioctl(self._fd, termios.FIONREAD, bytes(4)))
+        self._arrivals.append((self._values[self._in], self._read + waiting + (has_ended or not waiting)))
+        return self._arrivals[-1][0]
+
+    def allow(self, now: float) -> None:
+        """Let :meth:`recv` return the input that is due."""
+        while self._arrivals and self._arrivals[0][0] <= now:
+            self._allowed = self._arrivals.popleft()[1]
+
+    def recv(self, size: int, _flags: int = 0, /) -> bytes:
+        if self._allowed <= self._read:
+            raise BlockingIOError
+        data = _recv(self, min(size, self._allowed - self._read))
+        self._read += len(data)
+        if data and self._read < self._allowed:
+            self._schedule(0.0, select.EPOLLIN)
+        return data
+
+
+def _install_in_server(clocks: SharedClocks) -> Callable[[Any, socket.socket, bool], socket.socket]:
+    server = _Server(clocks)
+    vars(select)["epoll"] = partial(_ServerEpoll, server)
+    vars(os).update(fsync=partial(server.sync, os.fsync), fdatasync=partial(server.sync, os.fdatasync))
+    return lambda _owner, sock, leads_to_server: _ServerSocket(sock, server, leads_to_server)
+
+
+def _install_in_mount(clocks: SharedClocks) -> Callable[[Any, socket.socket, bool], socket.socket]:
+    from qunfs.client.driver import base
+
+    os.sched_setaffinity(0, {int(clocks.values[CLIENT_CORE])})
+    clocks.flags[:FLAGS] = bytes(FLAGS)  # Processes that have ended may have left some.
+    if clocks.values[IS_PACED]:
+        return lambda _owner, sock, _: _Socket(sock, clocks, True)
+    polls, real = dict[int, _MountEpoll](), vars(base)["Reactor"]
+
+    def reactor(*arguments: Any) -> Any:
+        made: list[_MountEpoll] = []
+
+        def epoll() -> _MountEpoll:
+            made.append(_MountEpoll(clocks))
+            return made[-1]
+
+        vars(select)["epoll"] = epoll
+        try:
+            return real(*arguments)
+        finally:
+            vars(select)["epoll"] = _epoll
+            polls.update({one.fileno(): one for one in made})
+
+    vars(base)["Reactor"] = reactor
+    return lambda owner, sock, _: _MountSocket(sock, clocks, own, polls) if (own := owner.fileno()) in polls else sock
+
+
+def main(path: str, module: str, *arguments: str) -> None:
+    """Install the clocks, and then run the module as ``__main__``."""
+    clocks, os.environ[TCP_ONLY] = SharedClocks(path), "1"
+    wrap = (_install_in_mount if arguments[0] == "mount" else _install_in_server)(clocks)
+
+    def connection(owner: Any, sock: socket.socket, channel: Any, decoder: Any, peer: Any) -> Connection:
+        clocked = sock if channel is None else wrap(owner, sock, peer.kind == "server")
+        return Connection(owner, clocked, channel, decoder, peer)
+
+    class Popen(subprocess.Popen[bytes]):
+        def __init__(self, command: Any, *more: Any, **options: Any) -> None:
+            if list(command[:2]) == [sys.executable, "-m"]:
+                command = [*command[:2], *clocks.wrapping(command[2]).split(), *command[3:]]
+            super().__init__(command, *more, **options)
+
+    vars(handshake)["Connection"], vars(subprocess)["Popen"] = connection, Popen
+    sys.argv[1:] = arguments
+    runpy.run_module(module, run_name="__main__", alter_sys=True)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

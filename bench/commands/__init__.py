@@ -1,0 +1,92 @@
+"""The ``qunfs bench`` commands, one module per benchmark.
+
+A command parses its options, runs a workload from ``qunfs.bench``, and defines the columns of its result table.  Read
+:mod:`nfs` first, as a short example.  Four modules are shared: :mod:`options` (common options), :mod:`output` (progress
+in a ``BenchmarkProgress``, results in a ``ResultWriter``), :mod:`levels` (fault injection options) and
+:mod:`target_options` (the clusters and other file systems to compare).
+"""
+
+from typing import TYPE_CHECKING, Final
+
+import typer
+from typer.core import TyperCommand
+
+from qunfs.bench.commands import (
+    attack,
+    compare,
+    contention,
+    contents,
+    counter,
+    creates,
+    nfs,
+    nfs_server,
+    postmark,
+    registers,
+    report,
+    resize,
+    room,
+    scale,
+    snapshot,
+    soak,
+    sync,
+    work,
+)
+
+if TYPE_CHECKING:
+    from typer._click import Context
+
+_JOBS: Final = ("run", "prepare", "config", "plain")
+"""The parameters that say what to measure, and take one value."""
+
+
+class _Benchmark(TyperCommand):
+    """A command that refuses a second job, which would silently replace the first."""
+
+    def parse_args(self, ctx: "Context", args: list[str]) -> list[str]:
+        _, _, given = self.make_parser(ctx).parse_args(list(args))
+        for option in given:
+            if option.name in _JOBS and given.count(option) > 1 and not ctx.resilient_parsing:
+                ctx.fail(f"give {option.opts[0]} once; measure each job separately, and join them with bench report")
+        return super().parse_args(ctx, args)
+
+
+app = typer.Typer(no_args_is_help=True, rich_markup_mode=None)
+
+
+@app.callback()
+def top() -> None:
+    """Run benchmarks.
+
+    Each benchmark sets up what it needs, and leaves behind only the output files that you ask for.
+
+    \b
+    Example:
+      qunfs bench compare --faults 0-2 --quick
+      qunfs bench postmark --faults 1 --durability async
+      qunfs bench counter --faults 0-5 --clients 1,16 --json counter.json --plot plots
+
+    Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+
+
+for command in (
+    compare.compare,
+    postmark.postmark,
+    work.work,
+    report.report,
+    attack.attack,
+    counter.counter,
+    contention.contention,
+    contents.contents,
+    creates.creates,
+    nfs.nfs,
+    nfs_server.nfs_server,
+    registers.registers,
+    resize.resize,
+    room.room,
+    scale.scale,
+    snapshot.snapshot,
+    soak.soak,
+    sync.sync,
+):
+    app.command(no_args_is_help=False, cls=_Benchmark)(command)

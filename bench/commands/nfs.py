@@ -1,0 +1,72 @@
+"""``qunfs bench nfs``: the response time of each NFS procedure (paper, Table 3)."""
+
+from typing import Any, Final
+
+from qunfs.bench.commands.options import (
+    ONE_FAULT,
+    AttemptsOption,
+    CountOption,
+    FaultsOption,
+    JsonOption,
+    PlaceOption,
+    PlotOption,
+    RepeatOption,
+)
+from qunfs.bench.commands.output import BenchmarkProgress, Figures, by_part, field, kilobytes, number, sink
+from qunfs.cli.options import Durability, DurabilityOption
+
+
+def nfs(
+    faults: FaultsOption = ONE_FAULT,
+    count: CountOption = 500,
+    repeat: RepeatOption = 1,
+    durability: DurabilityOption = Durability.ASYNC,
+    attempts: AttemptsOption = 3,
+    place: PlaceOption = None,
+    json_to: JsonOption = None,
+    plot_to: PlotOption = None,
+) -> None:
+    """Measure the latency of each NFS procedure.
+
+    One client calls each procedure repeatedly, directly on MetadataService, without the kernel or FUSE.  Like a mount,
+    the client already knows the object id behind each name.
+
+    \b
+    Example:
+      qunfs bench nfs --faults 1 --repeat 5 --json nfs.json --plot plots
+
+    Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    """
+    from qunfs.bench.harness.result_format import document
+    from qunfs.bench.system import interruptible, temporary_replicas
+    from qunfs.bench.workloads.metadata import service
+
+    with interruptible(), sink(json_to, plot_to) as out, BenchmarkProgress() as view:
+        records: list[dict[str, Any]] = []
+        for b in faults:
+            with temporary_replicas(b, durability.value, place, view.of(b)) as system:
+                view.step(f"b={b}: calling the procedures")
+                records.append(service.nfs(system, count, repeat, attempts, view.progress))
+        out.finish(document("nfs", records), COLUMNS, view, plot_to, by_part(records))
+
+
+def _paper_latency(one: Figures) -> str:
+    from qunfs.bench.report.published_results import NFS_US
+
+    return number(NFS_US.get(one["operation"]) if one["b"] == 1 else None)
+
+
+COLUMNS: Final = (
+    ("b", field("b", digits=0)),
+    ("procedure", field("operation")),
+    ("type", field("type")),
+    ("objects", field("objects")),
+    ("p50 us", field("latency_us", "p50", digits=0)),
+    ("mean", field("latency_us", "mean", digits=0)),
+    ("p99", field("latency_us", "p99", digits=0)),
+    ("paper, mean", _paper_latency),
+    ("server us/request", field("server_cpu_us_per_request", "median")),
+    ("client us", field("client_cpu_us_per_op", digits=0)),
+    ("KB", kilobytes("wire_bytes_per_op")),
+    ("trips", field("round_trips_per_op", digits=2)),
+)

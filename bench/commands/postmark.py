@@ -1,0 +1,326 @@
+"""``qunfs bench postmark``: run the PostMark mail server benchmark (paper, Table 4)."""
+
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any, Final
+
+import typer
+
+from qunfs.bench.commands import target_options
+from qunfs.bench.commands.levels import FaultyOption, UnderOption, faults_of
+from qunfs.bench.commands.options import (
+    ONE_FAULT,
+    AlsoOption,
+    AttemptsOption,
+    ClientOption,
+    ClusterOption,
+    FaultsOption,
+    FilesOption,
+    JsonOption,
+    MountOption,
+    PlaceOption,
+    PlotOption,
+    PredictOption,
+    RepeatOption,
+    TimeoutOption,
+    given_of,
+    refuse_beside_cluster,
+)
+from qunfs.bench.commands.output import BenchmarkProgress, Figures, field, number, sink, throughput
+from qunfs.cli.options import Durability, DurabilityOption
+from qunfs.cli.output import say
+from qunfs.protocol.model.errors import LocalError
+
+if TYPE_CHECKING:
+    from qunfs.bench.clocks import Machines
+    from qunfs.bench.harness.targets import BenchmarkTarget
+    from qunfs.bench.workloads.postmark.postmark import Progress
+
+FILES: Final = 5000
+TRANSACTIONS: Final = 20000
+TIMEOUT_S: Final = 1.0
+ONLY_WITH_A_MOUNT: Final = (
+    "floor",
+    "timeout",
+    "nocto",
+    "also",
+    "contents",
+    "delay",
+    "rival",
+    "cluster",
+    "faulty",
+    "under",
+    "mount_options",
+)
+ONLY_WITH_REPLICAS: Final = ("faults", "durability", "direct", *ONLY_WITH_A_MOUNT, "place", "plot_to")
+
+
+def postmark(
+    context: typer.Context,
+    faults: FaultsOption = ONE_FAULT,
+    durability: DurabilityOption = Durability.ASYNC,
+    files: FilesOption = FILES,
+    transactions: Annotated[int, typer.Option(min=10, metavar="N", help="Number of transactions.")] = TRANSACTIONS,
+    direct: Annotated[
+        bool, typer.Option("--direct", help="Replay PostMark's operations on MetadataService, without FUSE.")
+    ] = False,
+    floor: Annotated[
+        bool,
+        typer.Option(
+            "--floor",
+            help="Also run with --nocto (or each --also), on a FUSE passthrough and on its backing directory.",
+        ),
+    ] = False,
+    timeout: TimeoutOption = TIMEOUT_S,
+    nocto: Annotated[
+        bool, typer.Option("--nocto", help="Mount with -o nocto: an open may use cached attributes.")
+    ] = False,
+    repeat: RepeatOption = 1,
+    attempts: AttemptsOption = 3,
+    plain: Annotated[
+        Path | None,
+        typer.Option(
+            "--directory", metavar="PATH", help="Run in this directory, such as your mount, and start no cluster."
+        ),
+    ] = None,
+    place: PlaceOption = None,
+    json_to: JsonOption = None,
+    plot_to: PlotOption = None,
+    also: AlsoOption = None,
+    contents: target_options.ContentsOption = None,
+    delay: target_options.DelayOption = None,
+    rival: target_options.RivalOption = None,
+    cluster: ClusterOption = None,
+    client: ClientOption = None,
+    faulty: FaultyOption = None,
+    under: UnderOption = None,
+    config: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="Use the settings of this PostMark file, except its location.")
+    ] = None,
+    mount_options: MountOption = None,
+    predict: PredictOption = True,
+) -> None:
+    """Run PostMark.
+
+    PostMark runs on a mount of a temporary cluster.  qunfs times its phases and checks its operation counts.
+    "transactions per second" covers only the transaction phase.  With --direct, PostMark's operations are replayed
+    without a mount.  With --directory, PostMark runs in any directory.  With --config, the counts are not checked,
+    but each complaint of PostMark is an error.  With several fault levels, it then runs again to predict each level's
+    share of the speed if each server had its own machine.
+
+    \b
+    Example:
+      qunfs bench postmark --faults 1 --floor --timeout 60
+      qunfs bench postmark --faults 0-5 --direct --json direct.json --plot plots
+      qunfs bench postmark --directory /mnt/qunfs --config mail.pmrc
+      qunfs bench postmark --faults 1,2 --under healthy,dead,lying --files 500 --transactions 2000
+      qunfs bench postmark --cluster c --rival nfs=/mnt/nfs --files 500 --transactions 2000
+
+    Exit codes: 0 measured and the counts are right, 1 failed or counts are wrong, 2 wrong usage, 130 interrupted.
+    """
+    _refuse_contradictions(context, plain, direct)
+    refuse_beside_cluster(context)
+    fault_names = faults_of(faults, faulty, under)
+    options = ",".join(mount_options or ())
+    target_options.check_options({"": options})
+    clusters = target_options.Clusters(
+        [durability], contents, delay, cluster, client, place, faulty, fault_names, options
+    )
+    others = target_options.rivals_of(rival)
+    if also and not floor:
+        raise typer.BadParameter("--also adds a mount to those of --floor: give that too")
+    from qunfs.bench.harness.result_format import document
+    from qunfs.bench.harness.targets import set_level_shares
+    from qunfs.bench.system import interruptible
+    from qunfs.bench.workloads.postmark import user_file
+
+    given = {"size": (files, transactions), "repeat": repeat, "attempts": attempts}
+    if config is not None:
+        given |= user_file.read(config)._asdict()
+        where = f"a directory in {plain}" if plain else "the mount"
+        say(f"using the workload of {config}, with its location replaced by {where}")
+    with (
+        interruptible(),
+        sink(json_to, plot_to) as out,
+        BenchmarkProgress() as view,
+        target_options.rivals(others) as rivals,
+    ):
+        if plain is not None:
+            records = [_in_directory(plain, view, given)]
+        else:
+            records = []
+            for b in faults:
+                if direct:
+                    records.append(_direct(b, durability, place, view, given))
+                else:
+                    beside = floor and b == faults[0]
+                    records += _through_fuse(b, clusters, rivals, view, given, timeout, nocto, beside, also or [])
+        set_level_shares(records)
+        if predict and not direct and any("share_of_first_level" in one for one in records):
+            _predict(records, faults, clusters, view, given, timeout, nocto)
+        shares = target_options.share_columns(records)
+        if any("predicted_share" in one for one in records):
+            at = [name for name, _ in shares].index("of first level") + 1
+            shares.insert(at, ("predicted", _predicted))
+        details = () if under or plain else COLUMNS[4:]  # The processes behind a directory are not measured.
+        columns = (*COLUMNS[:4], *shares, *details)
+        out.finish(document("postmark", records), columns, view, plot_to)
+
+
+def _refuse_contradictions(context: typer.Context, plain: Path | None, direct: bool) -> None:
+    """Raise typer.BadParameter for an option that would have no effect with --directory, --config or --direct."""
+    if plain is not None:
+        for flag in given_of(context, ONLY_WITH_REPLICAS):
+            raise typer.BadParameter(f"--directory uses no replicas and no mount of its own: leave out {flag}")
+    if given_of(context, ["config"]):
+        for flag in given_of(context, ["files", "transactions", "direct"]):
+            raise typer.BadParameter(f"--config gives the real PostMark its whole workload: leave out {flag}")
+    if direct:
+        for flag in given_of(context, ONLY_WITH_A_MOUNT):
+            raise typer.BadParameter(f"--direct uses no mount: leave out {flag}")
+
+
+def _direct(
+    b: int, durability: Durability, place: Path | None, view: BenchmarkProgress, given: dict[str, Any]
+) -> dict[str, Any]:
+    from qunfs.bench.system import temporary_replicas
+    from qunfs.bench.workloads.metadata.service import direct_postmark
+
+    files, transactions = given["size"]
+    with temporary_replicas(b, durability.value, place, view.of(b)) as system:
+        one = direct_postmark(system, files, transactions, given["repeat"], given["attempts"], view.progress)
+    view.done(f"b={b}, direct: {one['ops_per_s']:,.0f} transactions/s")
+    return one
+
+
+def _through_fuse(
+    b: int,
+    clusters: target_options.Clusters,
+    rivals: "list[BenchmarkTarget]",
+    view: BenchmarkProgress,
+    given: dict[str, Any],
+    timeout: float,
+    nocto: bool,
+    floor: bool,
+    also: list[str],
+) -> list[dict[str, Any]]:
+    """Run PostMark on qunfs mounts and rival file systems, and return the records.
+
+    With ``floor``, also measure a FUSE passthrough and its backing directory.  The passthrough does not revalidate
+    cached attributes on open, which is what ``nocto`` means.  So ``floor`` also adds a ``nocto`` mount, unless ``also``
+    names other options or the main mount already has it.
+    """
+    from qunfs.bench.harness.mounting import variants_of
+    from qunfs.bench.harness.targets import yardsticks
+    from qunfs.bench.system import temporary_directory
+    from qunfs.bench.workloads.postmark.comparison import NOCTO, in_turns
+    from qunfs.daemons.mount_options import parse_options, typed_options
+    from qunfs.host.fuse_checks import require_fuse
+
+    require_fuse()
+    given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
+    options = _options(clusters, timeout)
+    if nocto:
+        variants = variants_of(also if floor else (), f"{options},nocto", NOCTO)
+    else:
+        variants = variants_of(also or ["nocto"] if floor else (), options)
+    target_options.check_options(variants)
+    with temporary_directory(clusters.place) as own, target_options.mounts(clusters, b, variants, view) as ours:
+        (scratch := own / "scratch").mkdir()
+        beside = yardsticks(scratch, timeout) if floor else []
+        records = in_turns(ours + beside + rivals, scratch, step=view.step, **given)
+    for one in records:
+        one["kernel_timeout_s"] = (
+            timeout if one["b"] is None else typed_options(parse_options([options]))["attr_timeout"]
+        )
+    return records
+
+
+def _options(clusters: target_options.Clusters, timeout: float) -> str:
+    return f"attr_timeout={timeout},entry_timeout={timeout},{clusters.mount_options}".strip(",")
+
+
+def _predict(
+    records: list[dict[str, Any]],
+    faults: Sequence[int],
+    clusters: target_options.Clusters,
+    view: BenchmarkProgress,
+    given: dict[str, Any],
+    timeout: float,
+    nocto: bool,
+) -> None:
+    """Run PostMark alternately on clusters with clocks, and add the predicted shares to the main mount's records."""
+    from qunfs.bench.levels import prediction
+    from qunfs.bench.system import temporary_directory
+    from qunfs.bench.workloads.postmark.comparison import NOCTO, in_turns
+
+    variants = {NOCTO: f"{_options(clusters, timeout)},nocto"} if nocto else {"fuse": _options(clusters, timeout)}
+    given = {**given, "attempts": 1, "watch": lambda progress: show(view, progress), "tell": view.progress}
+    ours = [one for one in records if one["variant"] in variants]
+
+    def run(machines: "Machines") -> None:
+        view.done("running PostMark again for the prediction, which --no-prediction leaves out")
+        with temporary_directory(clusters.place) as scratch, ExitStack() as stack:
+            each = (target_options.mounts(replace(clusters, machines=machines), b, variants, view) for b in faults)
+            places = [one for starting in each for one in stack.enter_context(starting)]
+            clocked = in_turns(places, scratch, step=lambda what: view.step(f"predicting: {what}"), **given)
+            prediction.add_from_runs(ours, clocked)
+
+    prediction.predict(ours, run)
+
+
+def _predicted(one: Figures) -> str:
+    share = one.get("predicted_share")
+    return "-" if share is None else f"{share:.2f}" + f" +-{one['predicted_error']:.2f}" * bool(one["predicted_error"])
+
+
+def _in_directory(directory: Path, view: BenchmarkProgress, given: dict[str, Any]) -> dict[str, Any]:
+    import tempfile
+
+    from qunfs.bench.harness.targets import by_stolen_time
+    from qunfs.bench.workloads.postmark import mounted
+    from qunfs.host.mounts import mount_of
+
+    given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
+    mountpoint, kind = mount_of(directory.resolve())
+    if kind.startswith("fuse"):
+        given["judge"] = by_stolen_time  # The mount and its servers would count as other programs.
+    try:
+        with tempfile.TemporaryDirectory(prefix="qunfs-postmark-", dir=directory) as made:
+            one = mounted.on_directory(Path(made), Path(made), "directory", **given)
+    except OSError as error:
+        raise LocalError(f"{directory}: {error.strerror}; name a directory that you can write to") from error
+    # An unmounted mount point would pass for a very fast qunfs.
+    view.done(f"measured the {kind} file system at {mountpoint}")
+    return {**one, "directory": str(directory)}
+
+
+def show(view: BenchmarkProgress, progress: "Progress") -> None:
+    """Show PostMark's current phase and progress."""
+    done = f" {progress.share:.0%}" if progress.share is not None else ""
+    view.progress(f"PostMark: {progress.phase}{done}, {progress.seconds:.0f} s")
+
+
+def _where(one: Figures) -> str:
+    from qunfs.bench.harness.targets import conditions_of
+
+    if one["b"] is None:
+        return str(one["variant"])
+    return ", ".join(filter(None, (f"b={one['b']}{conditions_of(one)}", one["variant"], one.get("mount_options"))))
+
+
+def _cpu_ms(name: str) -> Callable[[Figures], str]:
+    return lambda one: number(one[name] / 1000 or None)
+
+
+COLUMNS: Final = (
+    ("measured on", _where),
+    ("servers", field("n", digits=0)),
+    ("durability", field("durability")),
+    ("transactions a second", throughput),
+    ("client CPU ms each", _cpu_ms("client_cpu_us_per_op")),
+    ("servers' CPU ms each", _cpu_ms("server_cpu_us_per_op")),
+    ("of passthrough", lambda one: number(one.get("share_of_passthrough"), 2)),
+)

@@ -1,0 +1,207 @@
+"""Set up the file systems that ``bench work`` and ``bench postmark`` compare, from their options.
+
+A *place* is a directory in which the workload runs.  A *rival* is another file system, given with ``--rival``.
+"""
+
+import contextlib
+import os
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import chain, product
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Final
+
+import typer
+
+from qunfs.bench.commands.levels import fault_columns, faulty_of
+from qunfs.bench.commands.output import BenchmarkProgress, Column, Figures, field
+from qunfs.cli.init import Contents
+from qunfs.cli.options import Durability, duration_option
+
+if TYPE_CHECKING:
+    from qunfs.bench.clocks import Machines
+    from qunfs.bench.harness.targets import BenchmarkTarget
+    from qunfs.bench.system import System
+
+DELAY_MS_MAX: Final = 1000
+OF_ASYNC: Final = ("of async durability", field("share_of_async", digits=2))
+_BASELINE_TITLES: Final = {
+    "first_level": "of first level",
+    "async": OF_ASYNC[0],
+    "local": "of local contents",
+    "least_delay": "of least delay",
+    "healthy": "of healthy",
+}
+_RESERVED_NAMES: Final = (*_BASELINE_TITLES, "passthrough", "directory", "fuse", "direct", "this")
+"""Names that ``--rival`` may not give to a file system, because result labels or ``share_of_*`` fields use them."""
+
+ContentsOption = Annotated[
+    list[Contents] | None,
+    typer.Option("--contents", help="Where files' bytes are kept, local by default; give it twice to compare both."),
+]
+DelayOption = Annotated[
+    list[float] | None,
+    duration_option(
+        "--delay",
+        unit="ms",
+        metavar="MS",
+        help="Added to each round trip between the mount and the servers; give it several times to compare.",
+    ),
+]
+RivalOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--rival", metavar="NAME=DIR", help="Also measure another file system, in a scratch directory in DIR."
+    ),
+]
+RivalPidsOption = Annotated[
+    list[str] | None,
+    typer.Option(
+        metavar="NAME=PIDS",
+        help="That rival's processes, such as 71,85. They and their children do not count as interference.",
+    ),
+]
+
+
+@dataclass(frozen=True, slots=True)
+class Clusters:
+    """The clusters to measure: the ``existing`` one, or one per combination of durability, contents, delay and t."""
+
+    durabilities: Sequence[Durability] | None
+    contents: Sequence[Contents] | None
+    delays_ms: Sequence[float] | None
+    existing: Path | None
+    client: str | None
+    place: Path | None
+    faulty: Sequence[int] | None = None
+    """Values of t, the number of tolerated faulty servers.  Each value gets its own cluster."""
+    faults: Sequence[str] = ()
+    """Names of the faults, such as "dead", under which each mount is measured."""
+    mount_options: str = ""
+    machines: "Machines | None" = None
+    """The source of the clusters' clocks, for a prediction."""
+
+    def __post_init__(self) -> None:
+        check_delays(self.delays_ms or ())
+
+    def systems(self, b: int, view: BenchmarkProgress) -> "list[contextlib.AbstractContextManager[System]]":
+        """Return the clusters for fault level ``b``, as context managers that have not been entered yet."""
+        from qunfs.bench.clocks import REAL_TIME
+        from qunfs.bench.harness.existing_cluster import existing_system
+        from qunfs.bench.system import temporary_replicas
+
+        if self.existing is not None:
+            return [existing_system(self.existing, self.client, self.place, view.step)]
+        each = product(
+            self.durabilities or [Durability.ASYNC],
+            self.contents or [Contents.LOCAL],
+            self.delays_ms or [0],
+            faulty_of(b, self.faulty),
+        )
+        return [
+            temporary_replicas(
+                b,
+                durability.value,
+                self.place,
+                view.of(b),
+                contents=contents.value,
+                t=t,
+                delay_ms=delay,
+                clocks=self.machines.clocks(delay) if self.machines else REAL_TIME,
+            )
+            for durability, contents, delay, t in dict.fromkeys(each)
+        ]
+
+
+def check_delays(delays_ms: Sequence[float]) -> None:
+    """Raise typer.BadParameter for a --delay that is out of range."""
+    if not all(0 <= delay <= DELAY_MS_MAX for delay in delays_ms):
+        raise typer.BadParameter(f"--delay: give milliseconds from 0 to {DELAY_MS_MAX}")
+
+
+def check_options(variants: Mapping[str, str]) -> None:
+    """Raise LocalError for an invalid mount option, before any time is spent on measurements."""
+    from qunfs.daemons.mount_options import parse_options, typed_options
+
+    for options in variants.values():
+        typed_options(parse_options([options]))
+
+
+@contextlib.contextmanager
+def mounts(
+    clusters: Clusters, b: int, variants: Mapping[str, str], view: BenchmarkProgress, *, with_waits: bool = False
+) -> "Iterator[list[BenchmarkTarget]]":
+    """Start the clusters, and yield a benchmark target per cluster, mount variant and fault.  Raises LocalError."""
+    from qunfs.bench.harness.replicas import observed
+    from qunfs.bench.harness.targets import mounts_of
+    from qunfs.bench.levels.faults import FaultInjector
+    from qunfs.bench.levels.faulty_mounts import under
+
+    with contextlib.ExitStack() as stack:
+        places = []
+        for starting in clusters.systems(b, view):
+            system = replace(stack.enter_context(starting), mount_options=clusters.mount_options)
+            servers = stack.enter_context(observed(system))
+            if clusters.faults:
+                places += under(FaultInjector(system, servers), clusters.faults, variants, with_waits=with_waits)
+            else:
+                places += mounts_of(system, servers, variants)
+        yield places
+
+
+def rivals_of(texts: Sequence[str] | None) -> dict[str, Path]:
+    """Parse the --rival options into a map from name to directory.  Raises typer.BadParameter."""
+    found: dict[str, Path] = {}
+    for text in texts or ():
+        name, _, directory = text.partition("=")
+        if not directory or not re.fullmatch(r"\w[\w.-]*", name):
+            raise typer.BadParameter(f"--rival {text}: give a name and a directory, such as nfs=/mnt/nfs")
+        if name in (*_RESERVED_NAMES, *found):
+            raise typer.BadParameter(f"--rival {text}: the name {name} is taken; choose another")
+        found[name] = Path(directory)
+    return found
+
+
+def by_rival(flag: str, texts: Sequence[str] | None, names: Collection[str]) -> dict[str, str]:
+    """Parse a repeated NAME=VALUE option, where each NAME must be a rival's name.  Raises typer.BadParameter."""
+    found: dict[str, str] = {}
+    for text in texts or ():
+        name, _, value = text.partition("=")
+        if name not in names or name in found or not value:
+            raise typer.BadParameter(f"{flag} {text}: give the name of a --rival once, then = and a value")
+        found[name] = value
+    return found
+
+
+def pids_of(texts: Sequence[str] | None, names: Collection[str]) -> dict[str, list[int]]:
+    """Parse --rival-pids.  Raises typer.BadParameter."""
+    found = {name: value.split(",") for name, value in by_rival("--rival-pids", texts, names).items()}
+    for pid in chain(*found.values()):
+        if not pid.isdecimal() or not os.path.exists(f"/proc/{pid}"):
+            raise typer.BadParameter(f"--rival-pids: {pid!r} is not the id of a running process")
+    return {name: list(map(int, pids)) for name, pids in found.items()}
+
+
+@contextlib.contextmanager
+def rivals(
+    directories: Mapping[str, Path], pids: Mapping[str, Sequence[int]] | None = None
+) -> "Iterator[list[BenchmarkTarget]]":
+    """Yield a benchmark target for each ``--rival`` file system, in a temporary directory there.  Raises LocalError."""
+    from qunfs.bench.harness.targets import rival
+
+    with contextlib.ExitStack() as stack:
+        yield [
+            replace(stack.enter_context(rival(name, directory)), pids=(pids or {}).get(name, ()))
+            for name, directory in directories.items()
+        ]
+
+
+def share_columns(records: Sequence[Figures]) -> list[Column]:
+    """Return the columns for speed relative to each ``--rival`` and each baseline cluster, then the fault columns."""
+    titles = {one["variant"]: f"of {one['variant']}" for one in records if one.get("rival")} | _BASELINE_TITLES
+    return [
+        (title, field(f"share_of_{name}", digits=2))
+        for name, title in titles.items()
+        if any(f"share_of_{name}" in one for one in records)
+    ] + fault_columns(records)

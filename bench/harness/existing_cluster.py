@@ -1,0 +1,119 @@
+"""Run benchmarks on a user's existing cluster, confined to a scratch directory that is removed afterwards."""
+
+import contextlib
+import os
+import shutil
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+from qunfs.admin.health.status_queries import ask
+from qunfs.bench.harness.mounting import mounted_with
+from qunfs.bench.harness.runs import Tell
+from qunfs.bench.system import GuestAccess, System, scratch_name, stop_all, temporary_directory, uninterrupted
+from qunfs.cluster import Cluster, load
+from qunfs.daemons.mount_request import MountRequest
+from qunfs.host import mounts
+from qunfs.host.fuse_checks import require_fuse
+from qunfs.protocol.model.errors import LocalError
+
+
+@contextlib.contextmanager
+def existing_system(
+    directory: Path, client: str | None, where: Path | None, on_step: Tell, *, to_mount: bool = True
+) -> Iterator[System]:
+    """Yield an unmounted System for the existing cluster that is configured in ``directory``.
+
+    Local temporary files go below ``where``.  Raises LocalError if the client is in use or may not write, or if too few
+    servers reply.  Use this inside :func:`qunfs.bench.system.interruptible`.
+    """
+    cluster = load(directory.absolute())
+    name = free_client(cluster, client)
+    on_step("querying the servers")
+    durability = _durability(cluster, name)
+    with temporary_directory(where) as temporary:
+        system = System(
+            temporary,
+            cluster,
+            temporary / "mnt",
+            temporary / "scratch",
+            durability,
+            guest=GuestAccess(name, scratch_name()),
+        )
+        system.mountpoint.mkdir()
+        system.scratch.mkdir()
+        with _scratch_directory(system, on_step) if to_mount else contextlib.nullcontext():
+            yield system
+
+
+def free_client(cluster: Cluster, wanted: str | None) -> str:
+    """Return the name of a client that may write and is not in use on this machine.
+
+    Servers divide their time fairly by client, so a client in use would have to split its share with the benchmark.
+    Raises LocalError if ``wanted`` is unsuitable, or if no client is suitable.
+    """
+    local_clients = [one for one in cluster.clients if cluster.client_directory(one.name).is_dir()]
+    candidates = local_clients if wanted is None and local_clients else [cluster.client(wanted)]
+    reasons = {one.client: f"is in use ({one.is_still})" for one in mounts.records(cluster)}
+    reasons |= {one.name: "may not write" for one in candidates if one.rights != "rw"}
+    for one in candidates:
+        if one.name not in reasons:
+            return one.name
+    name = candidates[0].name
+    raise LocalError(f"client {name} {reasons[name]}; name another with --client, or make one: qunfs client add")
+
+
+def _durability(cluster: Cluster, client: str) -> str:
+    """Return the durability mode (sync or async) that most servers report.  Raises LocalError if no quorum replies."""
+    are_async = [status.get("durability") == "async" for status in ask(cluster, client) if status is not None]
+    if len(are_async) < cluster.quorums.q:
+        raise LocalError(
+            f"{len(are_async)} of {cluster.n} servers answer, and {cluster.quorums.q} are needed; "
+            f"see: qunfs status {cluster.directory}"
+        )
+    return "async" if Counter(are_async).most_common(1)[0][0] else "sync"
+
+
+@contextlib.contextmanager
+def _scratch_directory(system: System, on_step: Tell) -> Iterator[None]:
+    """Create the benchmark's directory at the root of the cluster's file system, and remove it on exit."""
+    assert system.guest is not None
+    require_fuse()
+    client, name = system.guest.client, system.guest.subdir
+    root_system, path = replace(system, guest=GuestAccess(client, "/")), system.mountpoint / name
+    log = MountRequest(system.cluster, system.mountpoint.resolve(), client, system.scratch, {}, 0).log
+    may_exist = needs_log = False
+    try:
+        on_step(f"making the scratch directory /{name}")
+        with mounted_with(root_system, "soft"):
+            try:
+                may_exist = True
+                path.mkdir(mode=0o700)
+            except OSError as error:
+                may_exist = os.path.lexists(path)
+                raise LocalError(
+                    f"client {client} cannot make a directory at the top of the tree: {error.strerror}; "
+                    "run this as a user, and with a --client, that may write there"
+                ) from error
+        yield
+    except LocalError as error:
+        needs_log = may_exist or str(log) in str(error)
+        raise
+    finally:
+        with uninterrupted():
+            stop_all(system.directory)
+            if may_exist:
+                on_step(f"removing /{name}")
+                _remove(root_system, path)
+            if not needs_log:
+                log.unlink(missing_ok=True)
+
+
+def _remove(root_system: System, path: Path) -> None:
+    try:
+        with mounted_with(root_system, "soft"):
+            if path.name in os.listdir(path.parent):
+                shutil.rmtree(path)
+    except (LocalError, OSError) as error:
+        raise LocalError(f"/{path.name} could not be removed from the cluster; remove it yourself: {error}") from error

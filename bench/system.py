@@ -1,0 +1,361 @@
+"""Create a temporary cluster with replicas and a mount for a benchmark, and remove all of it afterwards.
+
+Each process of the cluster has the temporary directory on its command line, and each mount point is below that
+directory.  Cleanup can therefore find everything, even if setup was interrupted halfway.
+"""
+
+import contextlib
+import os
+import secrets
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from types import FrameType
+from typing import Any, Final, NoReturn
+
+from qunfs import cluster
+from qunfs.bench.clocks import REAL_TIME, Clocks
+from qunfs.cluster import Cluster
+from qunfs.cluster.times import DEFAULT_TIMES, Times
+from qunfs.host import mounts, processes
+from qunfs.host.fuse_checks import require_fuse
+from qunfs.protocol.model.errors import LocalError
+
+QUNFS: Final = (sys.executable, "-m", "qunfs.cli.main")
+INTERRUPTIONS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+STOP_SECONDS_MAX: Final = 10.0
+MOUNT_END_SECONDS_MAX: Final = 5.0
+REMOUNT_SECONDS_MAX: Final = 60.0
+"""Timeout for unmounting.  It is long because a mount flushes all pending writes before it exits."""
+IN_USE_SECONDS_MAX: Final = 5.0
+_PLACES: Final = ("/tmp", "/var/tmp")  # noqa: S108 - each cluster gets a new private directory there
+
+
+class Interrupted(KeyboardInterrupt):
+    """Raised when the benchmark receives SIGINT, SIGTERM or SIGHUP."""
+
+
+@contextlib.contextmanager
+def interruptible() -> Iterator[None]:
+    """Raise Interrupted in the ``with`` block on the first SIGINT, SIGTERM or SIGHUP, and ignore further signals.
+
+    SIGHUP stays ignored if it is ignored now, as under nohup.
+    """
+
+    def on_signal(number: int, frame: FrameType | None) -> NoReturn:  # noqa: ARG001 - signal handler signature
+        _ignore_interruptions()
+        raise Interrupted(signal.Signals(number).name)
+
+    heeded = [one for one in INTERRUPTIONS if one != signal.SIGHUP or signal.getsignal(one) != signal.SIG_IGN]
+    before = {number: signal.signal(number, on_signal) for number in heeded}
+    try:
+        yield
+    except Interrupted as interruption:
+        print(f"qunfs: interrupted by {interruption}; nothing is left behind", file=sys.stderr)
+        raise
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
+
+
+def _ignore_interruptions() -> None:
+    for number in INTERRUPTIONS:
+        signal.signal(number, signal.SIG_IGN)
+
+
+@dataclass(frozen=True, slots=True)
+class GuestAccess:
+    """The client name and the subdirectory that a benchmark uses on a user's existing cluster."""
+
+    client: str
+    subdir: str
+
+
+@dataclass(frozen=True, slots=True)
+class System:
+    """A running cluster under benchmark, with its mount point and working directories.
+
+    ``scratch`` is a directory for the benchmark's own files, on the same local file system as ``directory``.
+    """
+
+    directory: Path
+    cluster: Cluster
+    mountpoint: Path
+    scratch: Path
+    durability: str
+    delay_ms: float = 0
+    """Simulated network delay on the servers' replies to clients."""
+    guest: GuestAccess | None = None
+    mount_options: str = ""
+    """The user's options for every mount of this cluster."""
+    clocks: Clocks = REAL_TIME
+
+    @property
+    def is_temporary(self) -> bool:
+        """True if the cluster was created for the benchmark, which may then modify or damage it freely."""
+        return self.guest is None
+
+    @property
+    def clients(self) -> list[str]:
+        """Names of the clients that the benchmark may use."""
+        return [self.guest.client] if self.guest else [client.name for client in self.cluster.clients]
+
+    @property
+    def arguments(self) -> list[str]:
+        """Command-line arguments for the cluster's replicas."""
+        return ["--durability", self.durability]
+
+    def launch(self, server: int, *, module: str = processes.SERVE, arguments: tuple[str, ...] = ()) -> int:
+        """Start a stopped or killed replica, or another ``module`` in its place, and return the PID."""
+        return processes.start(self.cluster, server, [*self.arguments, *arguments], self.as_server(module))
+
+    def as_server(self, module: str) -> str:
+        """Return the arguments to ``python -m`` that run a server module with any clocks or network delay."""
+        if self.clocks.path:
+            return self.clocks.wrapping(module)
+        return f"qunfs.bench.distant {self.delay_ms} {module}" if self.delay_ms else module
+
+    def mount_pids(self) -> list[int]:
+        """Return the PIDs of the benchmark's mount processes."""
+        own = self.directory.resolve()
+        running = mounts.records(self.cluster)
+        return [one.pid for one in running if self.is_temporary or Path(one.mountpoint).is_relative_to(own)]
+
+    def statistics(self) -> dict[str, float]:
+        """Return the statistics that the cluster's mount process last published, at most a second or two ago."""
+        for record in mounts.records(self.cluster):
+            return dict(record.statistics)
+        return {}
+
+    def waiting(self) -> str | None:
+        """Return a description of what the mount's operations are blocked on, or None."""
+        return next((record.waiting for record in mounts.records(self.cluster)), None)
+
+
+def _ignore_step(step: str) -> None:
+    """Discard a progress message."""
+
+
+def _unchanged(made: Cluster) -> Cluster:
+    return made
+
+
+@contextlib.contextmanager
+def temporary_system(
+    b: int,
+    durability: str,
+    where: Path | None = None,
+    on_step: Callable[[str], object] = _ignore_step,
+    mount_options: str = "",
+    contents: str = "local",
+) -> Iterator[System]:
+    """Create and mount a temporary cluster for the duration of the ``with`` block.
+
+    Its files go below ``where``, or by default below :func:`default_place`.  ``on_step`` receives progress
+    messages, and ``mount_options`` is passed to the mount with -o.  Raises LocalError if setup fails.
+
+    Use this inside :func:`interruptible`, so that the cluster is stopped and removed however the block ends.
+    """
+    require_fuse()
+    with temporary_replicas(b, durability, where, on_step, contents=contents) as system:
+        on_step("mounting")
+        mount(system, mount_options)
+        yield system
+
+
+@contextlib.contextmanager
+def temporary_replicas(
+    b: int,
+    durability: str,
+    where: Path | None = None,
+    on_step: Callable[[str], object] = _ignore_step,
+    *,
+    clients: int = 4,
+    module: str = processes.SERVE,
+    arguments: Sequence[str] = (),
+    amend: Callable[[Cluster], Cluster] = _unchanged,
+    contents: str = "local",
+    times: Times = DEFAULT_TIMES,
+    t: int | None = None,
+    delay_ms: float = 0,
+    clocks: Clocks = REAL_TIME,
+) -> Iterator[System]:
+    """Create a temporary cluster like :func:`temporary_system`, but do not mount it.
+
+    Each replica runs ``module``, with ``arguments`` after the durability option.  ``amend`` may change the cluster's
+    configuration before the replicas start.
+    """
+    with temporary_directory(where, on_step) as directory:
+        mountpoint, scratch = directory / "mnt", directory / "scratch"
+        mountpoint.mkdir()
+        scratch.mkdir()
+        on_step("making keys and certificates")
+        made = amend(cluster.create(directory / "cluster", b=b, t=t, clients=clients, contents=contents, times=times))
+        on_step(f"starting the replicas, {made.n} of them")
+        system = System(directory, made, mountpoint, scratch, durability, delay_ms, clocks=clocks)
+        processes.start_and_wait(made, range(made.n), [*system.arguments, *arguments], module=system.as_server(module))
+        if made.replicates_contents:
+            from qunfs.server.blocks.supervisor import require_running
+
+            require_running(made, range(made.n))
+        yield system
+
+
+@contextlib.contextmanager
+def temporary_directory(where: Path | None = None, on_step: Callable[[str], object] = _ignore_step) -> Iterator[Path]:
+    """Create a temporary directory.  On exit, stop all processes and mounts that use it, and remove it."""
+    directory = Path(where or default_place()).absolute() / f"qunfs-{os.getpid()}-{secrets.token_hex(4)}"
+    try:
+        try:
+            directory.mkdir(mode=0o700)
+        except OSError as error:
+            raise LocalError(f"{directory}: {error.strerror}; choose another place") from error
+        try:
+            yield directory
+        finally:
+            on_step("unmounting and stopping everything")
+            tear_down(directory)
+    finally:  # Tear down again, in case a signal arrived between the end of the block and the first tear_down().
+        tear_down(directory)
+
+
+def default_place() -> Path:
+    """Return where temporary clusters go: $TMPDIR if it is set, or else /tmp or /var/tmp, whichever is on a disk."""
+    usual = Path(tempfile.gettempdir())
+    places = [] if os.environ.get("TMPDIR") else [Path(one) for one in (usual, *_PLACES) if os.access(one, os.W_OK)]
+    return next((one for one in places if not storage_of(one)["in_memory"]), usual)
+
+
+def storage_of(directory: Path) -> dict[str, Any]:
+    """Return the result fields that name a directory's file system, and say whether that is in memory."""
+    mountpoint, kind = mounts.mount_of(directory.resolve())
+    is_ram_disk = (mounts.source_at(mountpoint) or "").startswith(("/dev/zram", "/dev/ram"))
+    return {"file_system": kind, "in_memory": is_ram_disk or kind in ("tmpfs", "ramfs", "devtmpfs")}
+
+
+def scratch_name() -> str:
+    """Return a random name for a scratch directory that is created among a user's files."""
+    return f"qunfs-bench-{secrets.token_hex(6)}"
+
+
+def mount(system: System, options: str = "", client: str | None = None) -> None:
+    """Mount a running cluster.  Raises LocalError with the reason if that fails."""
+    options = f"{system.mount_options},{options}".strip(",")
+    arguments = [*(["-o", options] if options else []), *(["--client", client] if client else [])]
+    # Use a separate contents folder, because the client's own may hold its files and unsent updates.
+    if guest := system.guest:
+        folder = system.directory / "contents"
+        arguments += ["-o", f"subdir={guest.subdir}", "--client", guest.client, "--contents", str(folder)]
+    run_command(system, "mount", str(system.mountpoint), *arguments)
+
+
+def command_line(system: System, *words: str) -> list[str]:
+    """Return the argument list for a qunfs command that takes the cluster directory as its last argument."""
+    return [*QUNFS, *words, str(system.cluster.directory)]
+
+
+def run_command(system: System, name: str, *words: str) -> None:
+    """Run the qunfs subcommand ``name`` on the cluster.  Raises LocalError with its error message if it fails."""
+    module = system.clocks.wrapping(QUNFS[-1]) if name == "mount" else QUNFS[-1]
+    command = [*QUNFS[:-1], *module.split(), name, str(system.cluster.directory), *words]
+    process = subprocess.run(
+        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, start_new_session=True, cwd="/"
+    )
+    if process.returncode != 0:
+        error_lines = process.stderr.strip().splitlines() or [f"{name} ended with {process.returncode}"]
+        raise LocalError(error_lines[-1].removeprefix("qunfs: ").removeprefix("Error: Invalid value: "))
+
+
+def unmount(system: System) -> None:
+    """Unmount the cluster, retrying briefly while another program, such as a file manager, keeps it busy.
+
+    Raises LocalError.
+    """
+    end = time.monotonic() + IN_USE_SECONDS_MAX
+    while True:
+        try:
+            return mounts.unmount(system.mountpoint, seconds_max=REMOUNT_SECONDS_MAX)
+        except LocalError:
+            if mounts.filesystem_at(system.mountpoint) is None or time.monotonic() > end:
+                raise
+        time.sleep(processes.POLL_SECONDS)
+
+
+def remount(system: System, options: str) -> None:
+    """Unmount the cluster and mount it again with different options.  Raises LocalError."""
+    unmount(system)
+    mount(system, options)
+
+
+@contextlib.contextmanager
+def uninterrupted() -> Iterator[None]:
+    """Ignore SIGINT, SIGTERM and SIGHUP during the ``with`` block."""
+    before = {number: signal.signal(number, signal.SIG_IGN) for number in INTERRUPTIONS}
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
+
+
+def tear_down(directory: Path) -> None:
+    """Stop all processes and mounts of a temporary cluster, and remove its directory.  Safe to call twice."""
+    with uninterrupted():
+        stop_all(directory)
+        shutil.rmtree(directory, ignore_errors=True)
+
+
+def stop_all(directory: Path) -> None:
+    """Stop all processes and mounts that use ``directory``, but keep the directory."""
+    with uninterrupted():
+        _signal_all(directory, signal.SIGKILL, program="postmark")
+        for mountpoint in mounts.mounted_below(directory):
+            try:
+                mounts.detach(mountpoint)
+            except LocalError:  # The mount is busy, for example as a shell's working directory.
+                mounts.detach(mountpoint, lazy=True)
+        processes.wait_gone(_signal_all(directory, signal.SIGTERM, program="mount"), MOUNT_END_SECONDS_MAX)
+        processes.wait_gone(_signal_all(directory, signal.SIGTERM), STOP_SECONDS_MAX)
+        left = processes.wait_gone(_signal_all(directory, signal.SIGKILL), STOP_SECONDS_MAX)
+        # Detach any mount that was still starting when the mounts were first detached above.
+        for mountpoint in mounts.mounted_below(directory):
+            mounts.detach(mountpoint, lazy=True)
+        if left:
+            raise LocalError(f"processes {left} could not be stopped; their files are in {directory}")
+
+
+def kill_all(directory: Path) -> None:
+    """Send SIGKILL to all processes that use ``directory``, including suspended ones.  Safe to call twice."""
+    with uninterrupted():
+        for _ in range(2):  # Make two passes, because a process that is just starting has no command line in /proc yet.
+            processes.wait_gone(_signal_all(directory, signal.SIGKILL), STOP_SECONDS_MAX)
+            time.sleep(processes.POLL_SECONDS)
+
+
+def _signal_all(directory: Path, number: signal.Signals, program: str = "") -> list[int]:
+    """Send a signal to the processes that :func:`processes_of` finds, and return their PIDs."""
+    found = processes_of(directory, program)
+    for pid in found:
+        processes.send_signal(pid, number)
+    return found
+
+
+def processes_of(directory: Path, program: str = "") -> list[int]:
+    """Return the PIDs of other processes whose command line contains ``directory``, and ``program`` if given.
+
+    The directory's name is unique, so no unrelated process matches.
+    """
+    found = []
+    for name in os.listdir("/proc"):
+        if name.isdigit() and int(name) != os.getpid():
+            arguments = processes.arguments_of(int(name))
+            ours = any(str(directory) in argument for argument in arguments)
+            if ours and (not program or any(Path(argument).name == program for argument in arguments)):
+                found.append(int(name))
+    return found

@@ -1,0 +1,128 @@
+"""Handle the requests that read and set POSIX ACLs, which the kernel sends as extended attributes.
+
+ACLs arrive with an object's attributes and are cached with them.  The kernel has validated every ACL that it sends.
+"""
+
+import errno
+import logging
+import stat
+from collections import OrderedDict
+from collections.abc import Container
+from typing import Final
+
+import pyfuse3
+
+from qunfs.base.bounded_dict import remember
+from qunfs.client.vfs.errors import GONE, StatusError
+from qunfs.client.vfs.files import FileTable
+from qunfs.client.vfs.layer import FileLayer
+from qunfs.client.vfs.open_file import OpenFile
+from qunfs.fuse_client.attribute_requests import AttributeReader, AttributeWriter
+from qunfs.fuse_client.binding.attributes import in_kernel, permissions_of
+from qunfs.fuse_client.binding.handlers import current, handler
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3, nfsstat3, sattr3, with_extension
+from qunfs.objects import acl
+from qunfs.objects.invocation import Refusal
+from qunfs.objects.permissions import in_group
+from qunfs.protocol.model.operation import Credentials
+
+log = logging.getLogger(__name__)
+
+_SPECIAL_BITS: Final = stat.S_ISUID | stat.S_ISGID | stat.S_ISVTX
+
+
+class AclRequests:
+    """The handler of ACL requests.  ``written`` has the files that are open for writing."""
+
+    def __init__(
+        self,
+        service: MetadataService,
+        files: FileTable,
+        layer: FileLayer,
+        attributes: AttributeReader,
+        writer: AttributeWriter,
+        written: Container[OpenFile],
+    ) -> None:
+        self._service, self._files, self._inodes, self._layer = service, files, files.inodes, layer
+        self._attributes, self._writer, self._written = attributes, writer, written
+        self._last_set: OrderedDict[int, int] = OrderedDict()
+        """Map from each recent thread to the object whose access ACL its last ACL change has set."""
+
+    async def get(self, inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> bytes:
+        """Return an ACL, or raise ENODATA.
+
+        A permission check must get the ACL that belongs to the kernel's mode, since a mix of two versions may grant
+        more than either.  The owner and user 0 do not depend on the ACL, so they get the current one.
+        """
+        mode, uid, _, access = in_kernel.of.get(inode) or (0, ctx.uid, 0, b"")
+        default, has_cache = b"", self._inodes.left(self._inodes.now()) > 0
+        if name == acl.DEFAULT_NAME or ctx.uid == uid or (ctx.uid == 0 and has_cache):
+            cached = self._files.cached(inode)
+            if now := cached[0] if cached else await self._fetch(inode, Credentials(ctx.uid, ctx.gid)):
+                if (access or now.extension.acl) and in_kernel.of.get(inode) != permissions_of(now):
+                    self._files.kernel.invalidate(inode)  # Keep the kernel from using this answer for other users.
+                mode, (_, access, default) = now.mode, now.extension
+        if value := acl.as_xattrs(mode, access, default).get(name):
+            return value
+        raise pyfuse3.FUSEError(errno.ENODATA)
+
+    @handler
+    async def _fetch(self, inode: int, who: Credentials) -> fattr3 | None:
+        """Return current attributes, or None if the object has been removed and the kernel's must do."""
+        try:
+            return (await self._attributes.get(inode, who))[0]
+        except StatusError as error:
+            if error.status not in GONE or inode not in in_kernel.of:
+                raise
+            return None
+
+    async def set(self, inode: int, name: bytes, value: bytes, who: Credentials, thread: int) -> None:
+        """Set an ACL, or remove it if the value is empty."""
+        try:
+            entries = acl.parse(value)
+        except Refusal as refusal:
+            log.warning("an ACL was refused: it may have at most %d entries; name groups, not users", acl.ENTRIES_MAX)
+            raise StatusError(refusal.status) from None
+        # cp removes the default ACL of each directory right after setting its access ACL, whose reply showed none.
+        cached = self._files.cached(inode) if self._last_set.pop(thread, 0) == inode else None
+        if name == acl.DEFAULT_NAME and not entries and cached and not cached[0].extension.default_acl:
+            return
+        await self._set(inode, name, entries, who)
+        current.without_acls = 0
+        if name == acl.ACCESS_NAME:
+            remember(self._last_set, thread, inode)
+            file, newest = self._files.find(inode), self._inodes.newest(inode)
+            if now := file.known if file else newest and newest[0]:
+                in_kernel.change(inode, permissions_of(now))  # The kernel drops its attributes after this request.
+
+    async def _set(self, inode: int, name: bytes, entries: bytes, who: Credentials) -> None:
+        bits, stored = acl.split(entries) if entries and name == acl.ACCESS_NAME else (None, entries)
+        if (file := self._files.find(inode)) is not None:
+            # cp and install set plain modes in this way.  As a SETATTR, the change joins the commit of their writes.
+            is_plain = not (stored or file.known.extension.acl or file.known.mode & _SPECIAL_BITS)
+            if bits is not None and is_plain and file in self._written:
+                with self._files.write_back.deferring(inode):
+                    if not (await self._writer.change(inode, sattr3(mode=bits), who)).extension.acl:
+                        return
+            await self._layer.contents.commit_for_another(file)  # A later commit would be judged by the new ACL.
+        if file is None or not file.removed:
+            try:
+                await self._writer.change_xattr(self._service.setxattr, who, inode, name, acl.HEADER + entries)
+                return
+            except StatusError as error:
+                if error.status is nfsstat3.NFS3ERR_NOTSUPP:
+                    if stored:
+                        log.warning("an ACL was refused: first finish the upgrade with qunfs upgrade --finish")
+                        raise
+                elif file is None or not (self._files.outlives(file, error.status) or file.removed):
+                    raise
+        # The object exists only here, or the cluster's protocol has no ACLs and only the mode can change.
+        known, _ = await self._attributes.get(inode, who)
+        if bits is not None:
+            kept = _SPECIAL_BITS if who.uid == 0 or in_group(who, known.gid) else _SPECIAL_BITS & ~stat.S_ISGID
+            known = await self._writer.change(inode, sattr3(mode=known.mode & kept | bits), who)
+        if file is not None and file.removed:
+            old = known.extension
+            new = old._replace(acl=stored) if name == acl.ACCESS_NAME else old._replace(default_acl=stored)
+            file.set_attributes(with_extension(known, new))

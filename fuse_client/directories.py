@@ -1,0 +1,170 @@
+"""Serve READDIR for open directories from pages of entries, which are larger than the kernel's reads.
+
+A page is dropped as soon as this mount changes the directory.  Otherwise a removed entry could be handed to the kernel
+and reappear in its cache.
+
+After a gapless listing from start to end, the name cache knows that it has the whole directory.  If lookups in a small
+directory keep failing, the mount lists it for just that purpose.
+"""
+
+from collections.abc import Sequence
+from dataclasses import KW_ONLY, dataclass, field
+from typing import Final
+
+import trio
+
+from qunfs.client.vfs.errors import check
+from qunfs.client.vfs.files import FileTable
+from qunfs.client.vfs.name_cache import Mark, NameCache
+from qunfs.fuse_client.prefetch import (
+    ANSWER_ENTRIES,
+    PAGE_BYTES,
+    DirectoryPage,
+    DirectoryPageFetcher,
+    DirectoryPrefetcher,
+    RemovalPrefetcher,
+    named,
+    shows_ids,
+)
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import COOKIE_VERIFIER, READDIR3res, entryplus3, nfsstat3
+from qunfs.protocol.model.operation import Credentials
+
+SMALL_BYTES: Final = 4096
+"""Page size for listings that only fill the name cache, follow a seekdir(3), or would delay other work."""
+PAUSE_S: Final = 0.002
+"""Pause between small pages, which leaves the CPUs to other work for about as long as one page takes."""
+
+
+@dataclass(eq=False, slots=True)
+class OpenDirectory:
+    """The state of one opendir(3), including the most recently fetched page of entries."""
+
+    object: int
+    credentials: Credentials
+    thread: int = 0
+    """The thread that opened the directory, and most likely reads it."""
+    verifier: bytes = COOKIE_VERIFIER
+    page: tuple[entryplus3, ...] = ()
+    eof: bool = False
+    asked: float = 0.0
+    """Time at which the page was requested, on the inode table's clock."""
+    position: dict[int, int] = field(default_factory=dict)
+    """Map from a cookie to the index in the page at which the listing continues."""
+    _: KW_ONLY  # The order of the remaining fields differs between releases.
+    end: int = 0
+    """The cookie of the last fetched entry.  A reader that continues from there is reading sequentially."""
+    reached: int = 0
+    """The cookie up to which all entries have been listed."""
+    mark: Mark | None = None
+    """The name cache's token for the directory state that all entries up to ``reached`` came from, or None."""
+    first: READDIR3res | None = None
+    """The names in the first page, kept if that is the whole directory or the kernel has read no further."""
+    fetched: int = 0
+    """Number of entries fetched since the listing began."""
+    is_looked_up: bool = False
+    """True if a name in the directory was looked up while it was open, as ``ls -l`` does."""
+
+    def drop_page(self) -> None:
+        self.page, self.position, self.eof = (), {}, False
+        self.first = None
+
+
+class Directories:
+    """The open directories of a mount."""
+
+    def __init__(self, service: MetadataService, files: FileTable, names: NameCache) -> None:
+        self._service, self._files, self._names = service, files, names
+        self._open: dict[int, set[OpenDirectory]] = {}
+        self.pages: Final = DirectoryPageFetcher(service, files)
+        self.ahead: Final = DirectoryPrefetcher(service, files, self.pages)
+        self.removals: Final = RemovalPrefetcher(service, files, self.pages)
+
+    def open(self, obj: int, credentials: Credentials, thread: int) -> OpenDirectory:
+        directory = OpenDirectory(obj, credentials, thread)
+        self._open.setdefault(obj, set()).add(directory)
+        self.ahead.opened(obj, credentials)
+        return directory
+
+    def release(self, directory: OpenDirectory) -> None:
+        # Keep the first page, so that a second listing, as by rm or git status, takes one round trip.
+        if directory.first is not None:
+            self.ahead.keep(directory.object, directory.credentials, directory.first)
+        listings = self._open[directory.object]
+        listings.discard(directory)
+        if not listings:
+            del self._open[directory.object]
+
+    def changed(self, obj: int) -> None:
+        """Drop all pages of a directory that this mount has changed."""
+        self.ahead.drop(obj)
+        self.pages.changed_at = self._files.inodes.now()
+        for directory in self._open.get(obj, ()):
+            directory.drop_page()
+
+    def looked_up(self, obj: int) -> None:
+        """Record a lookup in a directory, which suggests that its readers use the attributes of the entries."""
+        for directory in self._open.get(obj, ()):
+            directory.is_looked_up = True
+
+    async def after(self, directory: OpenDirectory, cookie: int) -> tuple[Sequence[entryplus3], float]:
+        """Return the next entries after a cookie, and when they were requested.  Cookie 0 rereads the directory."""
+        if directory.first is not None and not directory.first.eof:
+            directory.first = None
+        if not cookie and (page := await self.ahead.first_page(directory.object, directory.credentials)):
+            self._set_page(directory, 0, page)
+            return directory.page, directory.asked
+        index = directory.position.get(cookie) if cookie else None
+        if index is None or (index == len(directory.page) and not directory.eof):
+            await self._fetch(directory, cookie)
+            index = 0
+        return directory.page[index:], directory.asked
+
+    async def found_nothing(self, obj: int, credentials: Credentials) -> None:
+        """Record a failed lookup.  After several, list a small directory so that the cache can answer the next."""
+        if not self._names.wants_listing(obj):
+            return
+        asked = self._files.inodes.now()
+        result = await self._service.readdir(credentials, obj, 0, COOKIE_VERIFIER, SMALL_BYTES)
+        if result.status != nfsstat3.NFS3_OK or not shows_ids(result.dir_attributes, credentials):
+            return  # The user has only one of read and search permission.
+        bindings = [(entry.name, entry.fileid) for entry in named(result.entries)]
+        mark = self._names.found(result.dir_attributes, bindings, asked)
+        if result.eof and mark is not None:
+            self._names.listed(obj, mark)
+
+    async def _fetch(self, directory: OpenDirectory, cookie: int) -> None:
+        if should_yield := cookie and self.pages.is_shared:
+            await trio.sleep(PAUSE_S)
+        asked, who, obj = self._files.inodes.now(), directory.credentials, directory.object
+        is_small = should_yield or cookie not in (0, directory.end)
+        names = await self._service.page(who, obj, cookie, SMALL_BYTES if is_small else PAGE_BYTES)
+        check(names.status)
+        self.ahead.listed(who, names, walks=False)
+        directory.fetched = len(names.entries) + (directory.fetched if cookie else 0)
+        if directory.fetched > ANSWER_ENTRIES and not directory.is_looked_up:
+            self._set_page(directory, cookie, self.pages.bare(obj, names, asked))
+        else:
+            self._set_page(directory, cookie, await self.pages.complete(who, obj, names, asked))
+
+    def _set_page(self, directory: OpenDirectory, cookie: int, page: DirectoryPage) -> None:
+        """Make a fetched page the current page of an open directory, and cache its names and attributes."""
+        names, entries = page.names, page.entries
+        mark = self.pages.learn(page, directory.credentials)
+        if names.dir_attributes is not None:
+            self._files.accessed(names.dir_attributes)
+        directory.end = entries[-1].cookie if entries else cookie
+        if shows_ids(names.dir_attributes, directory.credentials):
+            unbroken = cookie == 0 or (cookie <= directory.reached and mark == directory.mark)
+            directory.mark, directory.reached = mark if unbroken else None, directory.end
+            if names.eof and directory.mark is not None:
+                self._names.listed(directory.object, directory.mark)
+            self.removals.listed(directory.object, names, is_first=cookie == 0)
+            # Keep the names, because the attributes of a long listing expire before it ends.
+            if cookie or not names.eof:
+                self.ahead.keep(directory.object, directory.credentials, names, cookie)
+        directory.verifier, directory.first = names.cookieverf, None if cookie else names
+        directory.page, directory.eof, directory.asked = entries, names.eof, page.asked
+        directory.position = {entry.cookie: index + 1 for index, entry in enumerate(entries)}
+        if cookie:
+            directory.position[cookie] = 0

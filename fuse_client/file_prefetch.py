@@ -1,0 +1,126 @@
+"""Prefetch the contents of small files for programs that read the files of a directory one after another."""
+
+import math
+from collections import OrderedDict, deque
+from collections.abc import Iterable
+from functools import partial
+from typing import Final, TypeAlias
+
+from qunfs.base.bounded_dict import remember
+from qunfs.client.blocks.encrypted_store import EncryptedStore
+from qunfs.client.blocks.tree import split
+from qunfs.client.vfs.inodes import Inodes
+from qunfs.fuse_client.prefetch import (
+    DIRECTORIES_MAX,
+    KEPT_S,
+    LATELY_S,
+    PAGE_BYTES,
+    DirectoryPageFetcher,
+    DirectoryPrefetcher,
+)
+from qunfs.net.blocks.names import BLOCK_BYTES
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import entryplus3, fattr3
+from qunfs.protocol.model.operation import Credentials
+
+BYTES_PER_READ: Final = 128 * 1024
+"""Bytes that each consecutive read adds to the prefetch budget.  This bounds unnecessary fetching."""
+BUDGET_MAX: Final = 1024 * 1024
+_CHARGED_MIN: Final = 4096
+_BATCH_BLOCKS: Final = 16
+_BATCH_WAIT_S: Final = 0.05
+"""Maximum time that a read waits for the batch that contains its block, so that a slow block cannot stall it."""
+_FILES_MAX: Final = 16_384
+_MISSES: Final = 2
+"""Number of reads of files that are in no recent listing after which their directory is listed.
+
+One read suffices while such listings pay off.
+"""
+
+_Queue: TypeAlias = deque[tuple[int, bytes, int]]
+"""The files of one page of a listing that are still to be prefetched, as id, block name and size."""
+
+
+class SmallFilePrefetcher:
+    """The prefetcher of files that consist of one block."""
+
+    def __init__(
+        self,
+        service: MetadataService,
+        inodes: Inodes,
+        vault: EncryptedStore,
+        pages: DirectoryPageFetcher,
+        ahead: DirectoryPrefetcher,
+    ) -> None:
+        self._service, self._inodes, self._vault, self._pages, self._ahead = service, inodes, vault, pages, ahead
+        self._queues: OrderedDict[int, _Queue] = OrderedDict()
+        """Map from each file that was listed and not read since to the prefetch queue of its page."""
+        self._misses: OrderedDict[int, tuple[int, float]] = OrderedDict()
+        """For each directory, the count and latest time of consecutive uncached reads of files in no recent listing."""
+        self._budget, self._last_read = 0, -math.inf
+        self._has_hit = False
+        """True if a listed file was read since this class last listed a directory."""
+        pages.on_page = self._listed
+
+    def _listed(self, entries: Iterable[entryplus3], who: Credentials) -> None:
+        """Queue the small files of a listed page, and start prefetching them if a program has recently been reading."""
+        queue = _Queue()
+        for entry in entries:
+            if (old := self._queues.get(entry.fileid)) is not None and old is not queue:
+                old.clear()  # Otherwise each removed file would keep a whole old page in memory.
+            if (seen := entry.name_attributes) and (name := self._block_to_fetch(seen, who)):
+                queue.append((seen.fileid, name, seen.size))
+                remember(self._queues, seen.fileid, queue, _FILES_MAX)
+        if self._inodes.now() - self._last_read < LATELY_S:
+            self._prefetch(queue)
+
+    def _block_to_fetch(self, seen: fattr3, who: Credentials) -> bytes:
+        """Return a one-block file's block name, or ``b""`` if it is cached or no root hash is cached for this user."""
+        root = self._inodes.root_of(seen, who) if seen.size <= BLOCK_BYTES else None
+        return name if root and (name := split(root)[1]) not in self._vault.cache else b""
+
+    def reading(self, seen: fattr3, who: Credentials) -> None:
+        """Record a read from the start of a file, and prefetch its neighbours in the background.
+
+        A single read prefetches nothing.
+        """
+        queue = self._queues.pop(seen.fileid, None)
+        if queue is None and not self._block_to_fetch(seen, who):
+            return
+        now, last = self._inodes.now(), self._last_read
+        self._last_read = now
+        self._budget = min(self._budget + BYTES_PER_READ, BUDGET_MAX) if now - last < LATELY_S else 0
+        if queue is not None:
+            self._has_hit = True
+            self._prefetch(queue)
+        elif (inode := self._inodes.get(seen.fileid)) and inode.names:
+            directory = inode.names[-1].directory
+            misses, last = self._misses.get(directory, (0, now))
+            misses = misses + 1 if now - last < KEPT_S else 1
+            remember(self._misses, directory, (misses, now), DIRECTORIES_MAX)
+            if self._budget and misses <= _MISSES and (misses == _MISSES or self._has_hit):
+                self._misses[directory], self._has_hit = (_MISSES, now), False
+                self._ahead.start(partial(self._list, directory, who))
+
+    async def _list(self, directory: int, who: Credentials) -> None:
+        """List a directory whose files are being read by name, and prefetch them.
+
+        Skip a directory of more than one page, where few guesses would be right.
+        """
+        asked = self._inodes.now()
+        names = await self._service.page(who, directory, 0, PAGE_BYTES)
+        if not names.eof:
+            return
+        # This caches the files' root hashes, but not their names.
+        page = await self._pages.complete(who, directory, names, asked)
+        self._listed(page.entries, who)
+
+    def _prefetch(self, queue: _Queue) -> None:
+        names = []
+        while queue and self._budget >= queue[0][2]:
+            obj, name, size = queue.popleft()
+            if obj in self._queues:
+                names.append(name)
+                self._budget -= max(size, _CHARGED_MIN)
+        for first in range(0, len(names), _BATCH_BLOCKS):
+            self._ahead.start(partial(self._vault.prefetch, names[first : first + _BATCH_BLOCKS], _BATCH_WAIT_S))

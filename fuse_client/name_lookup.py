@@ -1,0 +1,527 @@
+"""Resolve names and open files.  A system call acts on the objects that its own LOOKUPs have found."""
+
+import errno
+import logging
+import math
+import os
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+import pyfuse3
+import trio
+
+from qunfs.base.bounded_dict import remember
+from qunfs.client.vfs.errors import GONE, StatusError
+from qunfs.client.vfs.files import FileTable
+from qunfs.client.vfs.inodes import Dentry
+from qunfs.client.vfs.layer import FileLayer
+from qunfs.client.vfs.name_cache import ABSENT
+from qunfs.client.vfs.open_file import SUPERUSER, Handle, OpenFile
+from qunfs.fuse_client.attribute_requests import AttributeReader, required
+from qunfs.fuse_client.binding.attributes import entry_attributes, set_node_id
+from qunfs.fuse_client.binding.handlers import T, handler
+from qunfs.fuse_client.binding.interrupts import NO_THREAD, interruptible
+from qunfs.fuse_client.caller_syscalls import (
+    SyscallKind,
+    flags_of_creation,
+    has_o_trunc,
+    is_of_new_name,
+    is_of_renamed_name,
+    is_on_the_way,
+    purpose_in,
+    wait_for_call,
+)
+from qunfs.fuse_client.dentry_cache import SLACK_S, DentryTracker, run_concurrently
+from qunfs.fuse_client.directories import Directories
+from qunfs.fuse_client.path_resolver import PathResolver, ResolvedComponent, cache_lookup
+from qunfs.fuse_client.prefetch import DOTS
+from qunfs.nfs.name_cache_waits import CACHED_FILE_TYPES, NAME_CACHE_TIMEOUT_S
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import LOOKUP3res, fattr3, ftype3, nfsstat3, sattr3
+from qunfs.objects.codes import NAME_MAX, REPLICATED
+from qunfs.objects.ids import is_directory
+from qunfs.objects.permissions import SEARCH, WRITE
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.operation import Credentials
+
+log = logging.getLogger(__name__)
+
+_PLACEHOLDERS: Final = count(1 << 63)
+"""A generator of FUSE node ids that belong to no object."""
+_FOREVER_S: Final = 1e9
+_NEED_NAME: Final = (SyscallKind.OPENS, SyscallKind.USES, SyscallKind.REMOVES, SyscallKind.RENAMES)
+"""The calls that cannot fail with EEXIST because a LOOKUP has succeeded."""
+_TRUNCATION_S: Final = 0.25
+"""Minimum time for which a name is remembered after its LOOKUP, so that a following truncation can recheck it."""
+
+
+class _LookupResult(NamedTuple):
+    """The result of a lookup: the object's attributes, when they were requested, and when the name was (``bound``)."""
+
+    attributes: fattr3
+    asked: float
+    bound: float
+    lease: bytes = b""
+    call: bytes | None = None
+    """The system call during which the replicas were queried.  None for a cached result, or without ``revalidate``."""
+
+
+class NameLookup:
+    """The handler of LOOKUP, which resolves a name in a directory from the caches or the replicas."""
+
+    def __init__(
+        self,
+        service: MetadataService,
+        dentries: DentryTracker,
+        files: FileTable,
+        directories: Directories,
+        attributes: AttributeReader,
+        *,
+        revalidate: bool,
+    ) -> None:
+        self._service, self._dentries, self._files = service, dentries, files
+        self._directories, self._attributes, self._revalidate = directories, attributes, revalidate
+        self._inodes, self._names = files.inodes, files.names
+        self._own = Credentials(os.geteuid(), os.getegid())
+        self.last_found: Final[OrderedDict[int, Dentry]] = OrderedDict()
+        """Map from each recent thread to the name that the replicas last resolved for it."""
+        self._opening: OrderedDict[int, tuple[bytes, int, float]] = OrderedDict()
+        """Map from a thread to its open(2) in progress, the object that the replicas found for it, and the time."""
+        self._paths = PathResolver(service, files)
+
+    def is_absent(self, parent: int, name: bytes, credentials: Credentials) -> bool:
+        """Return whether the local copy of a delegated directory proves that a name does not exist."""
+        hint = self._names.hint(parent, name)
+        # A name that used to exist needs the full lookup, which removes it from the caches.
+        if hint or len(name) > NAME_MAX or name in DOTS:
+            return False
+        if not self._files.write_back.lacks(parent, name, credentials):
+            return False
+        if hint is None:  # Cache the absence, so that a rename to this name needs no query.
+            self._names.learn(parent, name, ABSENT)
+        self._dentries.refuse(parent, name)
+        return True
+
+    def leased(self, parent: int, name: bytes, who: Credentials, thread: int) -> pyfuse3.EntryAttributes | None:
+        """Return the entry for a name from read leases, or None if :meth:`lookup` is needed.  Raises FUSEError(ENOENT).
+
+        The result is as recent as a query's, so it suits every system call.
+        """
+        files, dentries, now = self._files, self._dentries, self._inodes.now()
+        directory = files.leased(parent, who)
+        if directory is None or (obj := directory.find(name)) is None:
+            return None
+        had, child = dentries.at(parent, name), files.leased(obj, who) if obj else None
+        if had and (had.object != obj or dentries.was_renaming(had, now)):
+            return None
+        if obj and (child is None or not self._is_plain(parent, obj, had)):
+            return None
+        self._directories.looked_up(parent)
+        self._paths.next_step(thread, parent, name)
+        self.forget_open(thread)
+        files.count_lease_hit()
+        if self._names.hint(parent, name) != obj:
+            self._names.found(directory.attributes, [(name, obj)], now)
+        if child is None:
+            raise pyfuse3.FUSEError(errno.ENOENT)
+        found, dentry = child.attributes, had
+        known = self._inodes.newest(obj)
+        # Paths share their first components, whose records need not be renewed at each walk.
+        if not (dentry and known and known[0] is found and now < dentry.asked + NAME_CACHE_TIMEOUT_S):
+            files.learn(found, now)
+            dentry = dentries.walked(dentries.bind(parent, name, obj, now))
+        dentry.found, dentry.seen = now, None
+        if self._revalidate and not is_directory(obj):
+            dentry.seen, dentry.seen_at = found, now
+            remember(self.last_found, thread, dentry)
+        return self._attributes.entry(found, now, 0.0 if self._revalidate else dentries.keep(dentry))
+
+    def _is_plain(self, parent: int, obj: int, had: Dentry | None) -> bool:
+        """Return whether the kernel knows an object by no other name, and may not cache this one as delegated."""
+        inode = self._inodes.get(obj)
+        is_elsewhere = inode and (inode.names not in ((), (had,)) or inode.parent not in (0, parent))
+        return not is_elsewhere and not self._files.write_back.lease_on(obj)
+
+    async def lookup(self, parent: int, name: bytes, who: Credentials, thread: int) -> pyfuse3.EntryAttributes:
+        """Return the kernel's entry for a name.
+
+        Raises StatusError, or FUSEError(ESTALE) if the kernel must walk the path again.
+        """
+        dentries, arrival = self._dentries, self._inodes.now()
+        had = dentries.at(parent, name)
+        is_retry = had is not None and dentries.has_move_failed(had)
+        self._directories.looked_up(parent)
+        self.forget_open(thread)
+        try:
+            found = await self._find(parent, name, who, thread)
+        except StatusError as error:
+            if had and dentries.was_renaming(had, arrival) and (kept := await self._after_rename(had, arrival)):
+                return kept
+            if error.status is nfsstat3.NFS3ERR_NOENT:
+                dentries.refuse(parent, name)
+            raise
+        if had and dentries.was_renaming(had, arrival) and (kept := await self._after_rename(had, arrival)):
+            return kept
+        obj = found.attributes.fileid
+        if name == b"..":
+            return self._attributes.entry(found.attributes, found.asked)
+        has_other_names = dentries.of(obj) not in ((), (had,))
+        if old_parent := dentries.old_parent(obj, parent):
+            is_renaming = is_of_renamed_name(thread)
+            if is_renaming or (is_renaming is None and is_retry):
+                return self._placeholder(parent, name, found.attributes)
+            await dentries.make_way(parent, obj)
+        elif has_other_names and await self._would_skip_rename(parent, name, obj, who, thread, arrival):
+            return self._placeholder(parent, name, found.attributes)
+        dentry = dentries.walked(dentries.bind(parent, name, obj, found.bound, found.lease))
+        dentry.found = self._inodes.now()
+        if found.call is not None and (purpose := purpose_in(found.call)) is not SyscallKind.LOOKS:
+            dentry.seen, dentry.seen_at = found.attributes, dentry.found
+            remember(self.last_found, thread, dentry)
+            if purpose is SyscallKind.OPENS:
+                remember(self._opening, thread, (found.call, obj, dentry.found))
+        elif is_directory(obj):  # An OPENDIR may follow, which must then check that the directory still exists.
+            dentry.seen = None
+        if old_parent and dentries.void(obj):
+            dentries.begin_move(dentry, old_parent, had)
+            return self._attributes.entry(found.attributes, -math.inf)
+        return self._attributes.entry(found.attributes, found.asked, dentries.keep(dentry))
+
+    def was_found_for(self, thread: int, call: bytes, obj: int) -> bool:
+        """Return whether the replicas have just looked up this object for this same open(2).  Consume the record."""
+        opening = self._opening.pop(thread, None)
+        return (
+            opening is not None
+            and opening[:2] == (call, obj)
+            and opening[2] + NAME_CACHE_TIMEOUT_S > self._inodes.now()
+        )
+
+    def forget_open(self, thread: int) -> None:
+        """Discard the lookup result for a thread's open(2), because the thread's next request was not the OPEN."""
+        self._opening.pop(thread, None)
+
+    async def _after_rename(self, dentry: Dentry, arrival: float) -> pyfuse3.EntryAttributes | None:
+        """Return the entry of a directory that this mount renamed during the LOOKUP, or None if the rename failed."""
+        was_renamed = await self._dentries.was_renamed(dentry, arrival)
+        return await self._entry_of(dentry.object, dentry.directory) if was_renamed else None
+
+    def _placeholder(self, parent: int, name: bytes, attributes: fattr3) -> pyfuse3.EntryAttributes:
+        """Return an entry with an unused node id, so that the kernel sends its RENAME and the replicas decide."""
+        node_id = next(_PLACEHOLDERS)
+        self._dentries.bind(parent, name, node_id, -math.inf)
+        entry = entry_attributes(attributes._replace(fileid=node_id), _FOREVER_S)
+        entry.st_ino = attributes.fileid
+        set_node_id(entry, node_id)
+        return entry
+
+    async def _would_skip_rename(
+        self, parent: int, name: bytes, obj: int, who: Credentials, thread: int, arrival: float
+    ) -> bool:
+        """Return whether a rename in progress may have found this object under a second name that is now stale.
+
+        The kernel would treat the two names as hard links, and report success without sending the RENAME.  If /proc
+        does not show whether the caller is renaming, raise ESTALE once instead, so that the kernel looks both names up
+        again.
+        """
+        dentries = self._dentries
+        others = [each for each in dentries.of(obj) if (each.directory, each.name) != (parent, name)]
+        others = [each for each in others if each.used > arrival - SLACK_S and not dentries.is_delegated(each)]
+        if not others or (is_renaming := is_of_renamed_name(thread)) is False:
+            return False
+        if not await self.is_any_lost(others, who):
+            return False
+        if is_renaming:
+            return True
+        if not is_directory(obj):
+            await trio.sleep(max(0.0, max(each.seen_at for each in others) + _TRUNCATION_S - self._inodes.now()))
+        had = dentries.refuse(parent, name)
+        # After a failed revalidation the kernel repeats only this LOOKUP, which must then fail too.
+        if not (had and dentries.void(had.object)):
+            for dentry in others:
+                dentry.end_by(arrival - SLACK_S)
+        raise pyfuse3.FUSEError(errno.ESTALE)
+
+    async def is_any_lost(self, dentries: list[Dentry], who: Credentials) -> bool:
+        """Query the replicas, and return whether any of these names no longer refers to its object."""
+        results = await self._look_up_all([(each.directory, each.name) for each in dentries], who)
+        pairs = zip(dentries, results, strict=True)
+        return any(now.object != each.object and now.status is not nfsstat3.NFS3ERR_ACCES for each, now in pairs)
+
+    async def _look_up_all(self, names: list[tuple[int, bytes]], who: Credentials) -> list[LOOKUP3res]:
+        """Look up several names in one round trip, and cache the results."""
+        asked, results = self._inodes.now(), {}
+
+        async def ask(directory: int, name: bytes) -> None:
+            result = results[directory, name] = await self._service.lookup(who, directory, name)
+            cache_lookup(self._files, name, result, asked)
+
+        await run_concurrently(*[partial(ask, *name) for name in names])
+        return [results[name] for name in names]
+
+    async def _find(self, parent: int, name: bytes, who: Credentials, thread: int) -> _LookupResult:
+        """Resolve a name from the caches if the caller's system call allows that, and otherwise from the replicas."""
+        dentry, ahead = self._dentries.at(parent, name), self._directories.ahead
+        step = self._paths.next_step(thread, parent, name)
+        if dentry and self._dentries.is_delegated(dentry) and self._names.object_at(parent, name) == dentry.object:
+            with suppress(StatusError):  # Only this mount can have changed the name, and the name cache would know.
+                attributes, asked = await self._attributes.get(dentry.object, who)
+                if self._dentries.has(dentry) and self._dentries.is_delegated(dentry):
+                    return _LookupResult(attributes, asked, self._inodes.now())
+        call, found = await wait_for_call(thread), None
+        purpose = purpose_in(call)
+        if purpose is SyscallKind.LOOKS:
+            self._attributes.renewal.used(parent)
+            self._attributes.renewal.used(self._names.object_at(parent, name) or parent)
+        # A name whose object was newly delegated to this mount is worth one query, since the kernel may then cache it.
+        if not self._files.write_back.lease_on(self._names.object_at(parent, name) or 0):
+            found = self._from_cache(parent, name, who, thread, purpose)
+            if found is None and purpose is SyscallKind.LOOKS and await ahead.missed(parent, name, who):
+                found = self._from_cache(parent, name, who, thread, purpose)
+            elif found is None and purpose is SyscallKind.OPENS:
+                step = await self._paths.resolve(thread, call, who, parent, name, step)
+                found = step and self._from_step(step)
+        return found or await self._from_service(parent, name, who, thread, call)
+
+    def _from_step(self, step: ResolvedComponent) -> _LookupResult | None:
+        """Return the result for a path component that was looked up in advance, or None if it may be stale now."""
+        if self._names.hint(step.directory, step.name) != step.object or step.asked < self._inodes.outdated:
+            return None
+        if step.object == ABSENT:
+            raise StatusError(nfsstat3.NFS3ERR_NOENT)
+        held = self._inodes.newest(step.object)
+        if held is None or held[1] < step.asked:
+            return None
+        return _LookupResult(*held, step.asked, call=step.call if self._revalidate else None)
+
+    def _next_names(self, directory: int, purpose: SyscallKind) -> list[tuple[int, bytes]]:
+        """Return the subdirectories that the caller will probably look up next, if caching them now would help."""
+        path = self._dentries.last_path_below(directory)
+        if path and self._dentries.is_delegated(path[-1]):
+            path.pop()
+        elif purpose is SyscallKind.UNKNOWN and self._revalidate:
+            return []
+        return [(each.directory, each.name) for each in path if is_directory(each.object)]
+
+    def _from_cache(
+        self, parent: int, name: bytes, who: Credentials, thread: int, purpose: SyscallKind
+    ) -> _LookupResult | None:
+        """Resolve a name from the caches, or return None if a query is needed.  Raises StatusError if it is absent.
+
+        The kernel compares owners without refreshing attributes first.  So expired attributes are not used where they
+        could make it refuse something that the replicas would now allow.
+        """
+        known = self._names.known(parent, name)
+        if len(name) > NAME_MAX:
+            return None
+        if known is None:
+            # A query of a changing directory takes several rounds, and an exclusive CREATE fails rightly anyway.
+            is_new = self._service.is_crowded(parent) and self._names.hint(parent, name) is None
+            if is_new and self._creation_flags(parent, who, thread) & os.O_EXCL:
+                raise StatusError(nfsstat3.NFS3ERR_NOENT)
+            return None
+        if known.object == ABSENT:
+            if not self._may_answer_absent(parent, name, who, thread):
+                return None
+            raise StatusError(nfsstat3.NFS3ERR_NOENT)
+        held = self._inodes.newest(known.object)
+        if held is None:
+            return None
+        attributes, asked = held
+        if self._inodes.left(asked) <= 0:
+            if known.sticky or not _owns(who, attributes):
+                return None
+            if purpose is SyscallKind.OPENS and is_directory(known.object) and self._inodes.left(self._inodes.now()):
+                return None  # The kernel would send a GETATTR for each directory.  One query can resolve them all.
+        # A read lease keeps confirming the name, but not the child's mode, which the kernel will check.
+        client = self._files.write_back.client
+        confirmed = min(known.asked, asked) if client and client.read_lease(parent) else known.asked
+        may_answer = not self._revalidate or self._may_answer(attributes, confirmed, thread, purpose)
+        return _LookupResult(attributes, asked, known.asked) if may_answer else None
+
+    def _may_answer(self, found: fattr3, bound: float, thread: int, purpose: SyscallKind) -> bool:
+        """Return whether the caller's system call may use a cached name that was last confirmed at time ``bound``.
+
+        With a stale name, an exclusive create would wrongly fail, and a rename between two hard links would be skipped.
+        """
+        if purpose is SyscallKind.LOOKS:
+            return True
+        if bound + NAME_CACHE_TIMEOUT_S <= self._inodes.now() or found.type not in CACHED_FILE_TYPES:
+            return False
+        if found.type is ftype3.NF3DIR:
+            # Another mount's rmdir does not wait for name caches to expire, so the directory may be gone.
+            if purpose in _NEED_NAME and self._dentries.has_entries(found.fileid):
+                return True
+            return self._dentries.contains_delegated(found.fileid) or is_on_the_way(thread)
+        return purpose is SyscallKind.REMOVES or (purpose is SyscallKind.RENAMES and found.nlink == 1)
+
+    async def _from_service(
+        self, parent: int, name: bytes, who: Credentials, thread: int, call: bytes
+    ) -> _LookupResult:
+        """Look a name up on the replicas and cache the result.  Raises StatusError if the lookup fails."""
+        asked, expected = self._inodes.now(), self._names.object_at(parent, name)
+        lease = self._files.write_back.lease_on(expected) if expected else b""
+        purpose = purpose_in(call)
+        ask = partial(self._look_up_all, [(parent, name), *self._next_names(expected or 0, purpose)], who)
+        result, *_ = await (self._attributes.renewal.along_with(ask, who) if purpose is SyscallKind.LOOKS else ask())
+        had = self._dentries.at(parent, name)
+        if had is not None and had.object != result.object and self._files.has_contents_here(had.object):
+            # If another mount has removed the old file, this fetch deletes its local contents.
+            with suppress(StatusError):
+                await self._attributes.fetch(had.object, who)
+        if result.status == nfsstat3.NFS3ERR_NOENT:
+            self._directories.ahead.found_nothing(parent)
+            if not self._revalidate or self._files.leased(parent, who) or self._creation_flags(parent, who, thread):
+                await self._directories.found_nothing(parent, who)
+            raise StatusError(result.status)
+        if result.status == nfsstat3.NFS3ERR_IO:
+            log.error("directory %x: %r names an object that is not there: run qunfs fsck", parent, name)
+        if result.status in GONE and is_of_new_name(thread):
+            # Report ENOENT, because the kernel retries the path only if the next request gets the ESTALE.
+            raise StatusError(nfsstat3.NFS3ERR_NOENT)
+        self._files.check(result.status, parent)
+        attributes = required(result.obj_attributes)
+        lease = lease if result.object == expected else b""
+        return _LookupResult(attributes, asked, asked, lease, call if self._revalidate else None)
+
+    @handler
+    async def kept(self, parent: int, name: bytes) -> pyfuse3.EntryAttributes | None:
+        """Return the entry of the cached subdirectory at a name, or None, after a LOOKUP failed inconclusively.
+
+        On an error the kernel would drop the name for all users and detach whatever is mounted below it.  So it gets an
+        entry that expires at once, and the parent's attributes are invalidated, so that the kernel rechecks the
+        permissions and refuses the caller itself.
+        """
+        dentry = self._dentries.at(parent, name)
+        obj = self._names.object_at(parent, name) if dentry is None else dentry.object
+        return await self._entry_of(obj, parent) if obj is not None and is_directory(obj) else None
+
+    async def _entry_of(self, obj: int, parent: int) -> pyfuse3.EntryAttributes | None:
+        try:
+            with interruptible(NO_THREAD):
+                attributes, asked = await self._attributes.get(obj, self._own)
+        except (StatusError, OperationRefused, OSError):
+            return None
+        self._dentries.void(parent)
+        return self._attributes.entry(attributes, asked)
+
+    def _may_answer_absent(self, parent: int, name: bytes, credentials: Credentials, thread: int) -> bool:
+        """Return whether a negative cache entry may answer a LOOKUP without a query.
+
+        Another mount may have created the name since, so it is looked up again unless a CREATE follows.  The CREATE
+        detects an existing name anyway: an exclusive one correctly fails, and after any other the kernel repeats the
+        lookup and opens the file.  The kernel retries only once, which may not be enough for names that are often
+        created and removed.  So without O_EXCL, a name that this mount has seen before is looked up.
+        """
+        if not self._revalidate:
+            return True
+        flags = self._creation_flags(parent, credentials, thread)
+        return bool(flags & os.O_EXCL) or (flags != 0 and self._names.hint(parent, name) is None)
+
+    def _creation_flags(self, directory: int, credentials: Credentials, thread: int) -> int:
+        """Return the flags of the open(2) that will send a CREATE if this LOOKUP finds nothing, or 0.
+
+        If the kernel itself refuses to create, it sends no CREATE and never learns that the name exists by now.  So the
+        directory's mode must allow creating, even for the superuser, who may lack the capability to override it.
+        """
+        held = self._inodes.fresh(directory)
+        if held is None:
+            return 0
+        mode, needed = held[0].granted_to(credentials, WRITE | SEARCH), WRITE | SEARCH
+        return flags_of_creation(thread) if mode & needed == needed else 0
+
+
+def _owns(credentials: Credentials, attributes: fattr3) -> bool:
+    """Return whether the caller is the superuser, or owns the object and belongs to its group."""
+    own_groups = (credentials.gid, *credentials.groups)
+    return credentials.uid == SUPERUSER.uid or (credentials.uid == attributes.uid and attributes.gid in own_groups)
+
+
+class FileOpener:
+    """The handler of opens and truncations by path, for files that a LOOKUP has just found."""
+
+    def __init__(
+        self, names: NameLookup, files: FileTable, layer: FileLayer, dentries: DentryTracker, *, revalidate: bool
+    ) -> None:
+        self._names, self._files, self._layer = names, files, layer
+        self._dentries, self._revalidate = dentries, revalidate
+
+    async def open(self, inode: int, flags: int, who: Credentials, opener: Credentials, thread: int) -> Handle:
+        """Open a file.  The kernel strips O_TRUNC and sends a SETATTR afterwards, so only /proc shows that flag."""
+        asked, view = self._files.inodes.now(), None if flags & os.O_ACCMODE else self._files.leased(inode, who)
+        if view is not None and view.attributes.store == REPLICATED:
+            self._files.count_lease_hit()
+            self._files.learn(view.attributes, asked)
+            self._names.forget_open(thread)
+            looked_up = True
+        else:
+            # /proc shows a thread's call only while it sleeps, so this wait also serves has_o_trunc below.
+            looked_up = self._names.was_found_for(thread, await wait_for_call(thread), inode)
+        truncates = partial(has_o_trunc, thread, flags & os.O_ACCMODE != os.O_RDONLY)
+        opening = partial(self._layer.open, inode, flags, who, looked_up, truncates=truncates, opener=opener)
+        return await self.even_if_removed(inode, opening)
+
+    async def even_if_removed(self, obj: int, request: Callable[[], Awaitable[T]]) -> T:
+        """Run a request.  If its file was empty at the LOOKUP and is now removed, treat it as open but unlinked.
+
+        Lock files are created and removed too quickly for the kernel's single retry.
+        """
+        versions = [each.seen for each in self._dentries.just_found(obj) if each.seen]
+        try:
+            return await request()
+        except StatusError as error:
+            seen = max(versions, key=attrgetter("ctime"), default=None)
+            file = self._files.find(obj)
+            if error.status not in GONE or not seen or seen.size or is_directory(obj) or (file and file.size):
+                raise
+        self._files.hold(obj, file.known if file is not None and file.handles else seen._replace(store=b""))
+        return await request()
+
+    async def truncate(
+        self,
+        inode: int,
+        who: Credentials,
+        thread: int,
+        set_size: Callable[[int | None], Awaitable[pyfuse3.EntryAttributes]],
+    ) -> pyfuse3.EntryAttributes:
+        """Handle O_TRUNC or truncate(2).  ``set_size`` takes the ctime that the file must still have, or None.
+
+        The name that the thread has just looked up must still refer to the file, which is certain while the ctime is
+        unchanged.  If FUSE gives no thread id (the caller is in another pid namespace), every recently used name must
+        still be valid.  An empty file is not checked: it has no data to lose, and may be a short-lived lock file.
+        """
+        file, entry = self._files.find(inode), None
+        matters = file is not None and not file.removed and (file.size > 0 or not self._revalidate)
+        own = self._names.last_found.pop(thread, None)
+        names = [each for each in self._dentries.just_found(inode) if each is own or not thread]
+        if matters and names:
+            try:
+                entry = await set_size(min(each.seen.ctime for each in names if each.seen))
+            except StatusError as error:
+                if error.status is not nfsstat3.NFS3ERR_NOT_SYNC:
+                    raise
+                if await self._names.is_any_lost(names, who):
+                    raise pyfuse3.FUSEError(errno.ESTALE) from None
+        entry = entry or await set_size(None)
+        if matters and not entry.st_nlink:
+            self._files.check(nfsstat3.NFS3ERR_STALE, inode)
+        return entry
+
+    async def truncate_empty(self, file: OpenFile, who: Credentials) -> None:
+        """Apply an O_TRUNC whose permission the kernel has not checked.
+
+        Only update the times of an empty file, and never remove data.  Raises ESTALE if the file is not empty.
+        """
+        try:
+            if not file.size:
+                await self._layer.truncate(file, sattr3(size=0), who, guard=file.known.ctime)
+        except StatusError as error:
+            # On a ctime mismatch, the concurrent change counts as later than this truncation.
+            if error.status is not nfsstat3.NFS3ERR_NOT_SYNC:
+                raise
+        if file.size:
+            raise pyfuse3.FUSEError(errno.ESTALE)

@@ -1,0 +1,820 @@
+"""Keep the kernel's page cache and file sizes coherent with the files, so that no program reads spurious zeros.
+
+The kernel pads a file's last page with zeros.  When a reply shows a larger size, it applies the size first and drops
+the page afterwards, so a read in between returns the zeros.  For an open file, the mount therefore makes the kernel
+ignore such a reply, drops the pages, and only then raises the size with a notification.
+An open does the same, because its reply cannot carry the size that sendfile(2) and appends use.
+
+Only a reply can lower the kernel's size.  The kernel ignores a reply if the file was *disturbed*, that is, written or
+invalidated, after it sent the request, and then shows zeros up to its old size.  So the mount sends no unnecessary
+invalidations, and fails a short read whose reply the kernel might ignore.
+
+A buffered write puts its bytes into cached pages and unlocks them before it sends the WRITE.  If anything drops such a
+page, a READ can refill it with the old bytes.  So a WRITE whose pages were read meanwhile drops them before its reply.
+
+The kernel drops pages only after the reads in progress finish, and writes back dirty pages first.  So no file's lock
+may be held during a drop.
+"""
+
+import errno
+import math
+import mmap
+import os
+from collections import OrderedDict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from dataclasses import dataclass, replace
+from typing import Final, NoReturn
+
+import pyfuse3
+import trio
+
+from qunfs.base.bounded_dict import remember
+from qunfs.client.vfs.change_check import may_have_changed
+from qunfs.client.vfs.cheap_lock import may_give_up
+from qunfs.client.vfs.errors import StatusError
+from qunfs.client.vfs.files import FileTable, KernelHooks
+from qunfs.client.vfs.inodes import Inode, Inodes, KernelFileState
+from qunfs.client.vfs.layer import FileLayer
+from qunfs.client.vfs.open_file import Handle, OpenFile
+from qunfs.client.vfs.root_hashes import is_replicated, root_ctime
+from qunfs.fuse_client.binding import KERNEL_RELEASE
+from qunfs.fuse_client.binding.attributes import in_kernel
+from qunfs.fuse_client.binding.handlers import Answer, Write
+from qunfs.fuse_client.binding.notifications import drop_pages, extend, to_kernel
+from qunfs.fuse_client.caller_syscalls import FULL_BYTES, AppendPart, may_be_halved
+from qunfs.nfs.types import nfsstat3
+
+_DROPS_BEFORE_DIRECT_WRITES: Final = KERNEL_RELEASE >= (6, 6)
+_UNLOCKS_WRITTEN_PAGES: Final = KERNEL_RELEASE >= (5, 13)
+"""False if the kernel may keep all pages of a WRITE locked until the reply, so that no drop can end before it."""
+_FIRST_POLL_S: Final = 0.6
+_DROP_S: Final = 0.2
+"""Maximum time that a short read waits for a page cache invalidation, which may itself be waiting for that read."""
+_ASYNC_DROP_S: Final = 1.0
+
+
+@dataclass(slots=True)
+class WatchedFile:
+    """The state of an open file whose cached pages the mount has to revalidate."""
+
+    confirmed: float
+    """Time at which the last query that found the contents unchanged was sent."""
+    used: float
+    """Time of the kernel's last request for the file."""
+    lease: bytes = b""
+    """The lease under which the file was delegated to this mount when it was last confirmed."""
+
+
+class KernelCaches(KernelHooks):
+    """The mount's model of the file sizes and pages that the kernel caches.
+
+    The file layer calls its methods, which never block.
+    """
+
+    orders_writes = True
+    checks_reads = False
+    """True if the kernel itself renews expired attributes before a read(2), so that only mappings rely on polls."""
+
+    def __init__(
+        self, void: Callable[[int], object], inodes: Inodes, *, shared: bool = False, watches: bool = False
+    ) -> None:
+        """Create the model.  ``void`` is the function that invalidates an inode's attributes in the kernel.
+
+        ``shared`` is true if other mounts can change open files.  With ``watches``, the mount polls the files that have
+        cached pages for changes (see ``revalidation``).
+        """
+        self._invalidate, self._inodes, self._shared, self.watches = void, inodes, shared, watches
+        self.watched: dict[OpenFile, WatchedFile] = {}
+        self._idle = trio.lowlevel.ParkingLot()
+        self.bypassing: list[tuple[int, int, bytes]] = []
+        """Direct writes, as (file, offset, data), whose stale pages the kernel has not dropped yet."""
+        self.paged: set[OpenFile] = set()
+        """The open files that have been read through the page cache.  Tracked only with ``-o asyncdio``."""
+        self.generation = 0
+        """A counter of the writes and invalidations that the kernel has seen, over all files."""
+
+    # --- attributes and sizes -----------------------------------------------------------------------------------------
+
+    def size_of(self, obj: int) -> KernelFileState:
+        """Return the record of the kernel's cached size for a replicated file, creating it if necessary."""
+        inode = self._inodes.use(obj)
+        if inode.size is None:
+            inode.size = KernelFileState(0, 0)
+        return inode.size
+
+    def disturbed(self, had: KernelFileState) -> None:
+        """Record a write or invalidation of a file, which makes the kernel ignore attribute replies in flight."""
+        had.generation = self.generation = self.generation + 1
+
+    def is_longer(self, obj: int) -> bool:
+        """Return whether a file's local contents have grown since the kernel last got its attributes."""
+        return (inode := self._inodes.get(obj)) is not None and inode.is_longer
+
+    def may_grow(self, obj: int, size: int) -> float:
+        """Record that the kernel's size of a file may rise to ``size``.  Return the most that it can have been."""
+        inode = self._inodes.get(obj) or self._inodes.use(obj)
+        before, inode.size_limit = inode.size_limit, max(inode.size_limit, size)
+        return before
+
+    def resized(self, entry: pyfuse3.EntryAttributes) -> pyfuse3.EntryAttributes:
+        """Record the reply to a truncation, which the kernel never ignores, and return it."""
+        inode = self._inodes.use(entry.st_ino)
+        inode.size_limit = max(entry.st_size, inode.size.stored if inode.size else 0)
+        return entry
+
+    def lags(self, file: OpenFile) -> bool:
+        """Return whether an open replicated file may be longer than the kernel's cached size."""
+        if file.replicated is None or self.size_of(file.object).least >= file.size:
+            return False
+        return file.handles > 0 and is_replicated(file) and root_ctime(file) is not None
+
+    def answered(self, obj: int, size: int, find: Callable[[int], OpenFile | None], /) -> bool:
+        inode = self._inodes.get(obj) or self._inodes.use(obj)
+        inode.is_longer = False
+        if size > inode.size_limit or (inode.size_limit == math.inf and not in_kernel.may_have(obj)):
+            inode.size_limit = size
+        if self.bypassing and self.is_bypassed(obj):
+            self.invalidate(obj)  # The kernel must not take the new size while it has the old pages.
+        if not (self._shared or self.watched):
+            return True
+        file = find(obj)
+        may_keep = not self._shared or self._note_size(obj, inode, size, file)
+        # Expired attributes force the kernel to send a GETATTR, during which the mount drops the stale pages.
+        return may_keep and not (file is not None and self.is_outdated(file))
+
+    def _note_size(self, obj: int, inode: Inode, size: int, file: OpenFile | None) -> bool:
+        """Record a size that is being sent to the kernel.  Return whether the kernel may cache the attributes."""
+        if inode.size is None and (file is None or not file.handles or not size):
+            inode.size = KernelFileState(size, size, size)
+            return True
+        had = self.size_of(obj)
+        had.lower(size)
+        had.most = max(had.most, size)
+        lags = size > had.least and file is not None and self.lags(file)
+        if had.most > size and not lags and file is not None and file.handles and file.replicated is not None:
+            # Let the attributes expire at once.  They then need no invalidation, which could make the kernel ignore the
+            # smaller size.
+            return False
+        had.given += 1
+        if lags:
+            self.invalidate(obj)  # This makes the kernel ignore the reply.
+        return True
+
+    def is_bypassed(self, obj: int) -> bool:
+        """Return whether the kernel may still cache pages of a file that predate a direct write."""
+        return any(other == obj for other, _, _ in self.bypassing)
+
+    def invalidate(self, obj: int, /) -> None:
+        if (inode := self._inodes.get(obj)) and (had := inode.size):
+            if had.is_uncached:
+                return
+            self.disturbed(had)
+        self._invalidate(obj)
+
+    def grew(self, obj: int, /) -> None:
+        self._inodes.use(obj).is_longer = True
+
+    def truncated(self, obj: int, size: int, /) -> None:
+        had = self.size_of(obj)
+        had.least = had.most = had.own = size
+
+    def written(self, obj: int, end: int, /) -> None:
+        had = self.size_of(obj)
+        self.disturbed(had)
+        had.given += 1
+        if end > had.own:
+            had.own, had.least, had.most = end, max(had.least, end), max(had.most, end)
+
+    def misplaced(self, file: OpenFile, /) -> None:
+        file.note_misplaced()
+        self._inodes.use(file.object).paged = None
+        self.invalidate(file.object)
+
+    # --- freshness of cached pages ------------------------------------------------------------------------------------
+
+    def watch(self, file: OpenFile, *, is_write: bool = False) -> None:
+        """Start or continue polling an open file, because the kernel may serve reads from its cached pages."""
+        now = self._inodes.now()
+        if watch := self.watched.get(file):
+            watch.used = now
+        elif self.watches:
+            fresh = None if is_write else self._inodes.fresh(file.object)
+            self.watched[file] = WatchedFile(now if fresh is None else fresh[1], now)
+            if self._idle:
+                self._idle.unpark()
+
+    def must_confirm(self, file: OpenFile) -> bool:
+        """Return whether a READ must refetch attributes: they have expired, or would before the file's first poll."""
+        if not self.watches or file.removed or (self.checks_reads and file in self.watched):
+            return False
+        fresh = self._inodes.fresh(file.object)
+        return fresh is None or (file not in self.watched and self._inodes.left(fresh[1]) < _FIRST_POLL_S)
+
+    def unwatch(self, file: OpenFile) -> None:
+        self.watched.pop(file, None)
+
+    async def wait_for_watched(self) -> None:
+        """Wait until some open file has cached pages that need polling."""
+        if not self.watched:
+            await self._idle.park()
+
+    def is_outdated(self, file: OpenFile) -> bool:
+        """Return whether the kernel's pages, or the base of uncommitted writes, may predate the known attributes."""
+        if file.may_have_old_pages and self.watches and file.handles > 0:
+            return True
+        is_used = file in self.watched or (file.dirty and root_ctime(file) is not None)
+        return is_used and not file.removed and may_have_changed(file, file.known)
+
+    def note_current(self, file: OpenFile, rebases: int) -> None:
+        """Record that the kernel has dropped all pages that were stale when ``file.rebases`` had this value."""
+        # If the kernel's size is too small, leave the pages marked as stale, so that the next file lock raises it.
+        if file.may_have_old_pages and not self.lags(file):
+            file.note_fresh_pages(rebases)
+        if file.draft is not None and rebases == file.rebases:
+            self._inodes.use(file.object).paged = file.draft.base
+
+    def opened(self, handle: Handle, /) -> None:
+        if handle.appends and self.is_longer(handle.file.object):
+            raise StatusError(nfsstat3.NFS3ERR_STALE)  # ESTALE makes the kernel refetch the size and retry the open.
+
+    def keeps_pages(self, handle: Handle) -> bool:
+        """Return whether the kernel may keep the file's cached pages across this open."""
+        file, draft = handle.file, handle.file.draft
+        is_current = not file.may_have_old_pages if draft is None else self._inodes.use(file.object).paged == draft.base
+        return is_current and handle not in file.refusals
+
+    def released(self, handle: Handle, /) -> None:
+        file = handle.file
+        if file.handles == 1:
+            self.unwatch(file)
+            self.paged.discard(file)
+        if file.draft is None:
+            return
+        if not file.dirty:
+            self.note_current(file, handle.rebases)
+        elif file.handles == 1:  # The commit has failed, so the kernel caches bytes that are not in the file.
+            self.misplaced(file)
+
+
+def reader_of(thread: int, fh: int) -> int:
+    """Return the key that identifies a reader: its thread id, or the negated file handle if FUSE gives no thread id.
+
+    That happens if the caller is in another pid namespace.
+    """
+    return thread or -fh
+
+
+def _overlaps(request: Write, pages: range) -> bool:
+    return request.offset < pages.stop and pages.start < request.offset + len(request.data)
+
+
+class PageCacheIO:
+    """The handler of reads and writes, which makes the kernel drop pages and update sizes in a safe order."""
+
+    def __init__(self, kernel: KernelCaches, files: FileTable, layer: FileLayer) -> None:
+        self._kernel, self._files, self.layer = kernel, files, layer
+        self._threads: OrderedDict[tuple[int, int], tuple[int, int | None]] = OrderedDict()
+        """Map from (file, thread) to the last reply's ``KernelCaches.generation`` and size.
+
+        It has entries only while the kernel's size for the file may be too large.
+        """
+        self._locked: OrderedDict[int, int] = OrderedDict()
+        """Map from a thread to the count of writes and invalidations when its last file lock request returned."""
+        self._parts: dict[OpenFile, AppendPart] = {}
+        """The latest WRITE request of each file's append, while more requests from the same system call may follow."""
+        self._drops: list[tuple[OpenFile, trio.Event]] = []
+        """The page invalidations in progress, each with an event for its end."""
+        self._reads: list[tuple[OpenFile, range]] = []
+        """The READs into the page cache that are being served, of files that are open for writing."""
+        self._buffered: dict[OpenFile, tuple[Write, list[range]]] = {}
+        """The buffered WRITE of each file that is being served, and the READs of its pages that have overlapped it."""
+
+    # --- sizes --------------------------------------------------------------------------------------------------------
+
+    async def raise_size(self, file: OpenFile) -> None:
+        """Raise the kernel's cached size of an open file to the size that this mount knows."""
+        if not self._kernel.lags(file) or file.draft is None:
+            return
+        with self._files.using(file.object):
+            await self.layer.contents.catch_up(file)
+            size, rebases = file.draft.size, file.rebases
+            then = (extend(file.object, size), drop_pages(file.object)) if size else ()
+            had = self._kernel.size_of(file.object)
+            had.most, had.stored = max(had.most, size), max(had.stored, size)
+            self._kernel.may_grow(file.object, size)
+            # The second drop removes the empty page that this leaves, and any that was read up to the old size.
+            await self.drop_all(file, *then)
+            had.least, had.most = min(max(had.least, size), file.size), max(had.most, size)
+            self._kernel.note_current(file, rebases)
+
+    async def before_answer(self, entry: pyfuse3.EntryAttributes, thread: int = 0) -> pyfuse3.EntryAttributes:
+        """Bring the kernel's pages and size up to date before a reply with attributes, and return the entry.
+
+        This is needed for replies that give reads their size, and for replies that the kernel never ignores.
+        """
+        file = self._files.find(entry.st_ino)
+        if file is None or file.replicated is None:
+            return entry
+        if self._kernel.lags(file):
+            await self.raise_size(file)
+            if not self._kernel.answered(file.object, entry.st_size, self._files.find):
+                entry.attr_timeout = 0
+        self._has_woken(file, thread)
+        had = self._kernel.size_of(file.object)
+        is_after_lock = self._locked.get(thread, -1) >= had.generation and not had.drops
+        is_taken = is_after_lock or self._is_undisturbed(file, thread, None)
+        self.goes_on(file, thread, entry.st_size if is_taken else None)
+        return entry
+
+    async def before_open_reply(self, file: OpenFile, thread: int) -> None:
+        """Drop the pages of a shortened file that is open already, so that no later drop fails the opener's read.
+
+        Leave them if this drop could fail another thread's read instead.
+        """
+        self._has_woken(file, thread)
+        if file.handles < 2 or file.replicated is None or self._kernel.size_of(file.object).most <= file.size:
+            return
+        others = (other for obj, other in self._threads if obj == file.object and other != thread)
+        if not any(self._is_undisturbed(file, other, None) for other in others):
+            await self.drop_all(file)
+            self._renew_record(file, thread)
+
+    def has_locked(self, file: OpenFile, thread: int) -> None:
+        """Record the reply to a file lock request.  The lock may guard any file, whose size the thread will refetch."""
+        self.goes_on(file, thread)
+        remember(self._locked, thread, self._kernel.generation)
+
+    def goes_on(self, file: OpenFile, thread: int, size: int | None = None) -> None:
+        """Record a reply to a thread.  The kernel applies ``size`` when the thread wakes, unless it is invalidated."""
+        if thread and file.replicated is not None and (had := self._kernel.size_of(file.object)).most > file.size:
+            remember(self._threads, (file.object, thread), (had.generation, size))
+        else:
+            self._threads.pop((file.object, thread), None)
+
+    def _renew_record(self, file: OpenFile, thread: int) -> None:
+        """Renew a thread's record, if it has one, after a disturbance that ends before the reply to that thread."""
+        if (file.object, thread) in self._threads:
+            self.goes_on(file, thread)
+
+    def _is_undisturbed(self, file: OpenFile, thread: int, otherwise: int | None) -> bool:
+        """Return whether the kernel has seen no write or invalidation of the file since the last reply to this thread.
+
+        If that reply was not recorded, compare with ``otherwise``, an earlier value of the file's event counter.
+        """
+        had = self._kernel.size_of(file.object)
+        if (record := self._threads.get((file.object, thread))) is None:
+            return otherwise == had.generation and not had.drops
+        return record[0] == had.generation and had.drops == had.begun
+
+    def _has_woken(self, file: OpenFile, thread: int) -> None:
+        """Note a thread's next request: the kernel has applied the size in the last reply, unless invalidated."""
+        _, size = self._threads.get((file.object, thread), (None, None))
+        if size is not None and self._is_undisturbed(file, thread, None):
+            had = self._kernel.size_of(file.object)
+            had.most = max(had.least, size)
+
+    # --- dropping pages -----------------------------------------------------------------------------------------------
+
+    async def refresh(self, file: OpenFile) -> None:
+        """Drop the kernel's cached pages and attributes of a file, and bring its size up to date."""
+        await self.drop_all(file)
+        await self.raise_size(file)
+
+    async def drop_outdated(self, file: OpenFile) -> None:
+        """Merge and drop the pages if the contents have changed, so that no read is older than the attributes."""
+        if not self._kernel.is_outdated(file):
+            return
+        with self._files.using(file.object):
+            if may_have_changed(file, file.known):
+                with suppress(StatusError):
+                    await self.layer.contents.fetch(file, file.opener)
+            # Dropping pages would make the kernel ignore a smaller size.  When it applies that size, it drops them
+            # itself.
+            may_shrink = file.replicated is not None and self._kernel.size_of(file.object).most > file.size
+            if file.may_have_old_pages and not (may_shrink or self._kernel.lags(file)):
+                await self.drop_all(file)
+
+    async def drop_written(self, file: OpenFile, start: int, end: int) -> None:
+        """Drop the cached pages of a WRITE that has not been replied to yet.
+
+        The kernel keeps a partial last page locked until the reply, but serves no reads from it meanwhile.
+        """
+        with self._dropping(file):
+            await to_kernel.send_until_blocked(drop_pages(file.object, start, end - start))
+
+    async def send_mapped(self, file: OpenFile) -> None:
+        """Make the kernel write back the file's dirty mmap pages."""
+        if file.can_be_mapped:
+            await self.drop_all(file)
+
+    async def drop_all(self, file: OpenFile, *then: bytes) -> None:
+        """Drop a file's cached pages and attributes, and then send the notifications in ``then``.
+
+        Drops of a replicated file are serialized, so that the second of two finds nothing to drop and ends with the
+        first.
+        """
+        async with nullcontext() if file.replicated is None else file.replicated.dropping:
+            had = KernelFileState(0, 0) if file.replicated is None else self._kernel.size_of(file.object)
+            given, rebases = had.given, file.rebases
+            if then or not had.is_uncached:
+                self._kernel.invalidate(file.object)
+                with self._dropping(file) as on_begun:
+                    if had.most > file.size and not then:  # It may wait for a short read, and then for its repetition.
+                        await to_kernel.send_in_steps(drop_pages(file.object), on_begun)
+                    else:
+                        await to_kernel.send(drop_pages(file.object), *then)
+                # Invalidate again only if necessary, or the kernel would ignore a short read that began meanwhile.
+                if then or (file.replicated is None and self._files.is_here(file.known)):
+                    self._kernel.invalidate(file.object)
+                had.dropped = max(had.dropped, given)
+            if had.is_uncached:
+                had.unfilled = range(0)
+            self._kernel.note_current(file, rebases)
+
+    @contextmanager
+    def _dropping(self, file: OpenFile) -> Iterator[Callable[[], None]]:
+        """Record a drop, which disturbs the file when it reaches the kernel.  Yield a function that says it has."""
+        had = KernelFileState(0, 0) if file.replicated is None else self._kernel.size_of(file.object)
+        has_begun = False
+
+        def on_begun() -> None:
+            nonlocal has_begun
+            has_begun, had.begun = True, had.begun + 1
+            self._kernel.disturbed(had)
+
+        had.drops += 1
+        self._drops.append((file, ended := trio.Event()))
+        try:
+            with may_give_up():
+                yield on_begun
+        finally:
+            if not has_begun:
+                on_begun()
+            had.drops, had.begun = had.drops - 1, had.begun - 1
+            self._drops.remove((file, ended))
+            ended.set()
+
+    # --- reading and writing ------------------------------------------------------------------------------------------
+
+    def read(self, handle: Handle, offset: int, size: int, thread: int = 0, *, direct: bool = False) -> Answer[bytes]:
+        """Handle a READ.  ``direct`` is true if it bypasses the page cache."""
+        if direct:
+            return self._read_direct(handle, offset, size)
+        file = handle.file
+        read = self._fetch_and_read if self._kernel.must_confirm(file) else self._read
+        reading, may_be_written = read(handle, offset, size, thread), file.streams or file.can_be_mapped
+        return self._track_read(file, range(offset, offset + size), reading) if may_be_written else reading
+
+    async def _track_read(self, file: OpenFile, pages: range, reading: Answer[bytes]) -> bytes:
+        """Await a READ, and record it for a buffered WRITE that it overlaps."""
+        if file in self._buffered and _overlaps(self._buffered[file][0], pages):
+            self._buffered[file][1].append(pages)
+        self._reads.append((file, pages))
+        try:
+            return await reading
+        finally:
+            self._reads.remove((file, pages))
+
+    async def _read_direct(self, handle: Handle, offset: int, size: int) -> bytes:
+        """Read past the page cache.  The kernel may have checked no attributes, and changes no pages or size."""
+        file = handle.file
+        if not file.removed and self._files.inodes.fresh(file.object) is None:
+            await self.fetch(handle)
+        self._kernel.note_current(file, handle.rebases)
+        self._kernel.watch(file)  # The polls renew the attributes, so that further reads need not wait for that.
+        self._end_short_append(file, offset + size)
+        return await self.layer.read(handle, offset, size)
+
+    async def _fetch_and_read(self, handle: Handle, offset: int, size: int, thread: int) -> bytes:
+        # Forget the old attributes, so that the fetch sends no invalidation, which would make the kernel ignore a short
+        # read.
+        self._files.inodes.forget(handle.file.object)
+        since = self._kernel.generation
+        await self.fetch(handle)
+        return await self._read(handle, offset, size, thread, since)
+
+    async def fetch(self, handle: Handle) -> None:
+        """Fetch the current state of an open file from the replicas."""
+        try:
+            await self.layer.contents.fetch(handle.file, handle.credentials)
+        except StatusError as error:
+            if not self._files.outlives(handle.file, error.status):
+                raise
+
+    def _read(self, handle: Handle, offset: int, size: int, thread: int, since: float = math.inf) -> Answer[bytes]:
+        self._kernel.note_current(handle.file, handle.rebases)  # By now the open has dropped any old pages.
+        self._kernel.watch(handle.file)
+        if not self._kernel.orders_writes:
+            self._kernel.paged.add(handle.file)
+        if handle.file.replicated is not None:
+            return self._read_shared(handle, offset, size, thread, since)
+        if not self._files.is_here(handle.file.known):
+            return self._read_emptied(handle, offset, size)
+        return self.layer.read(handle, offset, size)
+
+    async def _read_emptied(self, handle: Handle, offset: int, size: int) -> bytes:
+        """Read local contents that another mount has taken over.  The kernel still has their old size.
+
+        An invalidation that waits for this read would make the kernel ignore the short reply, and show zeros.  In that
+        case raise ESTALE, so that it sends the read again.
+        """
+        if not handle.file.may_have_old_pages:
+            self._kernel.unwatch(handle.file)  # The reply leaves no pages that could expire.
+        data = await self.layer.read(handle, offset, size)
+        with trio.move_on_after(_DROP_S):
+            while ends := [ended for file, ended in self._drops if file is handle.file]:
+                await ends[0].wait()
+            return data
+        raise pyfuse3.FUSEError(errno.ESTALE)
+
+    def may_be_async(self, request: Write, direct: bool) -> bool:
+        """Return whether the kernel may have sent a WRITE without making its thread wait for the reply."""
+        return not self._kernel.orders_writes and (direct or bool(request.flags & os.O_DIRECT))
+
+    def is_synced_by_kernel(self, file: OpenFile, request: Write, direct: bool) -> bool:
+        """Return whether an FSYNC will follow a synchronous WRITE before its call completes.
+
+        It does if the descriptor uses the page cache and the kernel waits for the reply, as it does for any append.
+        """
+        is_append = file.replicated is not None and self._is_append(file, request)
+        return not direct and (is_append or not self.may_be_async(request, direct))
+
+    def write(self, handle: Handle, request: Write, direct: bool) -> Answer[int]:
+        """Handle a WRITE.  ``direct`` is true if the descriptor bypasses the page cache."""
+        if not direct and self.may_be_async(request, direct) and not request.mapped:
+            return self._write_and_drop(handle, request)
+        return self._write(handle, request, direct)
+
+    async def guard_pages(self, file: OpenFile, request: Write, writing: Answer[int]) -> int:
+        """Await a buffered WRITE, and drop its pages if a READ may have put the old bytes back into them."""
+        if request.flags & os.O_APPEND and file.replicated is not None and self._is_append(file, request):
+            return await writing  # It drops its pages anyway.
+        reads = [pages for other, pages in self._reads if other is file and _overlaps(request, pages)]
+        self._buffered[file] = request, reads
+        try:
+            written = await writing
+            if reads or request.is_refilled:
+                await self._drop_refilled(file, request, reads)
+            return written
+        finally:
+            self._buffered.pop(file, None)
+
+    async def _drop_refilled(self, file: OpenFile, request: Write, reads: list[range]) -> None:
+        """Drop a WRITE's pages, and wait until they are gone, even if they are still being read.
+
+        The WRITE itself may hold the lock of its last page, unless it fills that page or a READ has held it meanwhile.
+        """
+        start, end = request.offset, request.offset + len(request.data)
+        last = max(start, (end - 1) // mmap.PAGESIZE * mmap.PAGESIZE)
+        unlocked = end if end - last == mmap.PAGESIZE or any(last in pages for pages in reads) else last
+        if start < unlocked:
+            limit = self._limit_of_drop() if _UNLOCKS_WRITTEN_PAGES else trio.move_on_after(_DROP_S)
+            with limit, self._dropping(file):
+                await to_kernel.send(drop_pages(file.object, start, unlocked - start))
+        if unlocked < end:
+            await self.drop_written(file, unlocked, end)
+        self._renew_record(file, request.thread)
+
+    async def _write_and_drop(self, handle: Handle, request: Write) -> int:
+        """Handle an O_DIRECT write.  If that is asynchronous, the kernel may drop the pages only before it."""
+        written = await self._write(handle, request, False)
+        if handle.file in self._kernel.paged:
+            await self.drop_written(handle.file, request.offset, request.offset + written)
+        return written
+
+    def _write(self, handle: Handle, request: Write, direct: bool) -> Answer[int]:
+        if not direct and (handle.can_map or handle.file.handles > 1):
+            self._kernel.watch(handle.file, is_write=True)
+        if request.mapped and (self._kernel.bypassing or handle.file in self._buffered):
+            request = replace(request, data=self._with_pending_writes(handle.file, request.offset, request.data))
+        if handle.file.replicated is not None:
+            if direct and not self._is_append(handle.file, request):
+                return self._overwrite_direct(handle, request)
+            return self._write_shared(handle, request, direct)
+        file, offset, data = handle.file, request.offset, request.data
+        appends = bool(request.flags & os.O_APPEND) and self._may_be_at_end(file, offset)
+        writing = self.layer.write(handle, offset, data, appends=appends)
+        return self._append(file, request, writing) if appends else writing
+
+    async def _append(self, file: OpenFile, request: Write, writing: Answer[int]) -> int:
+        rebases = file.rebases
+        written = await writing
+        if file.rebases != rebases:  # The kernel cached the bytes at an outdated end of file.
+            await self.drop_written(file, 0, request.offset + written)
+        return written
+
+    def _may_be_at_end(self, file: OpenFile, offset: int) -> bool:
+        """Return whether a write on an O_APPEND descriptor may really be an append.
+
+        The flags do not show RWF_NOAPPEND, but an offset below the kernel's size reveals it.
+        """
+        may_lag = file.local.mended_from is not None or self._kernel.is_longer(file.object)
+        return may_lag or offset >= file.size or not self._files.is_here(file.known)
+
+    def _limit_of_drop(self) -> trio.CancelScope:
+        """Limit a write's wait for a drop, with ``-o asyncdio``.
+
+        The drop waits for pages that are being read.  Their READ cannot be sent while direct writes fill the kernel's
+        quota of background requests.
+        """
+        return trio.move_on_after(math.inf if self._kernel.orders_writes else _ASYNC_DROP_S)
+
+    def _with_pending_writes(self, file: OpenFile, offset: int, pages: bytes) -> bytes:
+        """Overlay the writes in progress on mmap pages that the kernel writes back.
+
+        Dirty pages arrive whole, so they would otherwise undo a write that has bypassed them, or preceded their READ.
+        """
+        writes = [(at, data) for obj, at, data in self._kernel.bypassing if obj == file.object]
+        if file in self._buffered:
+            request, _ = self._buffered[file]
+            writes.append((request.offset, request.data))
+        for at, data in writes:
+            first, end = max(offset, at), min(offset + len(pages), at + len(data))
+            if first < end:
+                pages = pages[: first - offset] + data[first - at : end - at] + pages[end - offset :]
+        return pages
+
+    # --- replicated contents, which other mounts can change too -------------------------------------------------------
+
+    async def _read_shared(self, handle: Handle, offset: int, size: int, thread: int, since: float) -> bytes:
+        """Read replicated contents.
+
+        A short read tells the kernel that the file has shrunk.  If the kernel might keep its old size instead, and show
+        zeros up to it, raise ESTALE so that it sends the read again.  If the request has already waited, ``since`` is
+        the value of ``KernelCaches.generation`` at its arrival.
+        """
+        file, had = handle.file, self._kernel.size_of(handle.file.object)
+        if had.drops and file.size < min(had.most, offset + size) and not self._is_undisturbed(file, thread, None):
+            await self._wait_for_drop(file, thread)
+        generation, had.is_read = had.generation, True
+        self._has_woken(file, thread)
+        had.given += 1
+        appended = None if file.draft is None else file.draft.appended_from
+        follows = appended is not None and offset <= appended < offset + size
+        self._end_short_append(file, offset + size)
+        had.followers += follows
+        try:
+            data = await self.layer.read(handle, offset, size)
+        finally:
+            had.followers -= follows
+        end = offset + len(data)
+        is_repeated = size > mmap.PAGESIZE or not (data or offset in had.unfilled)
+        if is_repeated and not data and offset > file.size and (had.most > file.size or file.may_have_old_pages):
+            # From this reply the kernel would take a wrong size, and then ignore the read that has the right one.
+            self._fail_read(file, thread, offset, size)
+        if len(data) < size and end < had.most:
+            had.lower(end)
+            if self._takes_size(file, thread, generation, since, is_repeated=is_repeated):
+                had.most = end
+                # Drop the pages again later: if the kernel ignores the new size after all, no GETATTR would remove the
+                # zeros.
+                if self._kernel.watches:
+                    file.note_misplaced()
+                self.goes_on(file, thread)
+            elif had.most > file.size:
+                self._fail_read(file, thread, offset, size)
+        return data
+
+    def _fail_read(self, file: OpenFile, thread: int, offset: int, size: int) -> NoReturn:
+        """Raise ESTALE.  The kernel repeats the read if it was readahead, and a program needs the page."""
+        self.goes_on(file, thread)
+        self._kernel.size_of(file.object).note_unfilled(offset, offset + size)
+        raise pyfuse3.FUSEError(errno.ESTALE)
+
+    def _takes_size(self, file: OpenFile, thread: int, generation: int, since: float, *, is_repeated: bool) -> bool:
+        """Return whether the kernel will accept the size that a short read implies.
+
+        Without a record of the thread, nothing shows when the kernel sent the read.  Assume the worst only if the
+        kernel would repeat the read, which it does unless the page was in its cache, as after a partial write.
+        """
+        had = self._kernel.size_of(file.object)
+        may_overlap = is_repeated and file.dirty and had.writer not in (0, thread)
+        is_undisturbed = self._is_undisturbed(file, thread, None if may_overlap else generation)
+        return is_undisturbed and had.generation <= min(generation, since)
+
+    def _end_short_append(self, file: OpenFile, end: int) -> None:
+        """Treat a short append as finished if a read up to ``end`` reaches it.
+
+        It nearly always is, and its call may need the reader's page in order to return.
+        """
+        appended = None if file.draft is None else file.draft.appended_from
+        if appended is not None and appended < end and file in self._parts and self._parts[file].size < FULL_BYTES:
+            file.note_append(False)
+
+    async def _wait_for_drop(self, file: OpenFile, thread: int) -> None:
+        """Wait up to ``_DROP_S`` for an invalidation of the file's cached pages that is in progress.
+
+        An invalidation waits for all reads that it affects.  So if it finishes, the current read is not one of them.
+        """
+        assert file.replicated is not None
+        with trio.move_on_after(_DROP_S):
+            async with file.replicated.dropping:
+                self.goes_on(file, thread)
+
+    def _is_append(self, file: OpenFile, request: Write) -> bool:
+        """Return whether a WRITE appends.  An offset below the kernel's size means RWF_NOAPPEND."""
+        return bool(request.flags & os.O_APPEND) and request.offset >= self._kernel.size_of(file.object).own
+
+    async def _overwrite_direct(self, handle: Handle, request: Write) -> int:
+        """Write in place on a descriptor that was opened for appending, so that no dirty mmap page undoes it."""
+        self._kernel.bypassing.append(write := (handle.file.object, request.offset, request.data))
+        try:
+            return await self._write_shared(handle, request, True)
+        finally:
+            self._kernel.bypassing.remove(write)
+
+    async def _write_shared(self, handle: Handle, request: Write, direct: bool) -> int:
+        """Write replicated contents, and try to prevent a commit between the WRITE requests of one append."""
+        file, offset, data, had = handle.file, request.offset, request.data, self._kernel.size_of(handle.file.object)
+        if not request.mapped:  # A hidden thread's id is 0, which has no record: others may share its descriptor.
+            self._has_woken(file, request.thread)
+            had.writer = request.thread
+            for edge in () if direct else (offset, offset + len(data)):
+                if filled := edge % mmap.PAGESIZE:
+                    had.note_unfilled(edge - filled, edge)
+        appends = self._is_append(file, request)
+        tries_pages = not direct and bool(request.flags & os.O_DIRECT)
+        halved = appends and may_be_halved(len(data), direct=direct or request.is_direct)
+        part, before, ends_call, overlaps = None, None, False, self.may_be_async(request, direct)
+        if halved or (appends and file in self._parts):
+            is_async = overlaps and offset + len(data) <= had.most  # The kernel waits for a write that extends a file.
+            number = 0 if tries_pages else request.part  # Direct parts of the same call are not counted.
+            part = AppendPart.of(handle, request.thread, len(data), is_async=is_async, number=number)
+            before = await self._before_part(part, tries_pages)
+            # With -o asyncdio, the kernel may have sent the rest already, so a short count would not end the call.
+            if ends_call := not overlaps and part.must_end_call():
+                data, halved = data[: -mmap.PAGESIZE], False
+        elif (last := self._parts.get(file)) and not (request.mapped or last.is_async or overlaps):
+            self.end_append(file)  # The kernel runs a file's write calls one at a time, so that append has returned.
+        mapped = request.mapped
+        written = await self.layer.write(handle, offset, data, before, appends=appends, halved=halved, mapped=mapped)
+        if ends_call:
+            await self.layer.contents.catch_up(file)
+        if part is not None and (halved or (ends_call and tries_pages)):
+            self._parts[file], part.answered, part.is_cut_off = part, trio.current_time(), ends_call
+        if direct:
+            await self._after_direct_append(handle, had, offset, len(data))
+        elif appends and (had.is_read or len(data) >= mmap.PAGESIZE):  # Otherwise no complete page has these bytes.
+            had.is_read = False
+            # An append's offset is not final until it is committed.
+            await self.drop_written(file, offset, offset + len(data))
+        if not (mapped or overlaps):  # The write cannot disturb this thread's next request.
+            self._renew_record(file, request.thread)
+        return written
+
+    async def _after_direct_append(self, handle: Handle, had: KernelFileState, offset: int, size: int) -> None:
+        """Drop the page at the old end of file.  The kernel did so before the WRITE, but a reader may reload it."""
+        file = handle.file
+        has_others = file.handles > 1
+        may_be_cached = had.is_read and (has_others or not _DROPS_BEFORE_DIRECT_WRITES)
+        if may_be_cached and not (size >= FULL_BYTES and had.followers):
+            had.is_read = False
+            # Commit now, or the next read would have to commit while its page is locked.
+            if has_others and size < FULL_BYTES:
+                file.note_append(False)
+                await self.layer.contents.catch_up(file)
+            with self._limit_of_drop(), self._dropping(file):
+                await to_kernel.send(drop_pages(file.object, offset - offset % mmap.PAGESIZE))
+
+    async def _before_part(self, part: AppendPart, tries_pages: bool) -> Callable[[], None] | None:
+        """Prepare for one WRITE request of an append.
+
+        If it starts a new system call, end the previous append and return None.  Otherwise return a function which
+        checks that no commit has split the call.
+        """
+        file, arrived = part.handle.file, trio.current_time()
+        last, state = self._parts.pop(file, None), file.replicated
+        assert state is not None
+        file.expect_return(part.has_returned)
+        if last is None or not part.may_continue(last):
+            is_awaited = state.next_part is not None and state.next_part.statistics().tasks_waiting
+            file.note_append(False)
+            if is_awaited:
+                await self.layer.contents.catch_up(file)
+            return None
+        if state.draft.has_appends and last.size >= FULL_BYTES:
+            part.behind = last.behind + last.size
+
+        def require_uncut() -> None:
+            """Raise EAGAIN if a shortage of memory or space forced a commit in the middle of this append.
+
+            The kernel turns the error into a short write.
+            """
+            if not state.draft.has_appends and part.continues(last, arrived):
+                if tries_pages and not last.is_cut_off:
+                    self._parts[file], last.answered, last.is_cut_off = last, trio.current_time(), True
+                raise OSError(errno.EAGAIN, "an append has been committed in part; its write returns a short count")
+
+        return require_uncut
+
+    def end_append(self, file: OpenFile) -> None:
+        """Record that no append is in progress.  The kernel never overlaps writes with a sync, SETATTR or fallocate."""
+        self._parts.pop(file, None)
+        file.note_append(False)
+
+    def returned(self, file: OpenFile, thread: int) -> None:
+        """Record that a thread is closing or locking a file, which proves that its last write(2) has returned."""
+        self._has_woken(file, thread)
+        if thread and file in self._parts and self._parts[file].thread == thread:
+            self.end_append(file)

@@ -1,0 +1,625 @@
+"""Fetch directory listings, and prefetch them for programs that walk a tree (docs/internals/file-layer.md).
+
+Before a program reaches a directory, only the names in it are prefetched, and they are not yet trusted.  When the
+program gets there, one round trip fetches the attributes of the entries and of the directory, whose ctime shows whether
+the names are still valid.  Under read leases, attributes stay valid, and so are fetched early too.
+"""
+
+import math
+from bisect import bisect_left, insort
+from collections import OrderedDict, deque
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from enum import IntEnum
+from functools import partial
+from itertools import islice
+from operator import attrgetter
+from typing import Final, NamedTuple, TypeGuard
+
+import trio
+
+from qunfs.base.bounded_dict import remember
+from qunfs.client.driver.run_queue import runs_concurrently
+from qunfs.client.vfs.files import FileTable
+from qunfs.client.vfs.name_cache import Mark
+from qunfs.fuse_client.dentry_cache import run_concurrently
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import COOKIE_VERIFIER, READDIR3res, entry3, entryplus3, fattr3, ftype3, nfsstat3
+from qunfs.objects.permissions import SEARCH
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.operation import Credentials
+
+PAGE_BYTES: Final = 65_536
+"""Maximum size of one page of a listing.  The kernel reads 4 KiB at a time."""
+
+FAR_S: Final = 0.003
+"""Round-trip time from which replicas count as *far*: waiting then costs more than speculative queries."""
+
+LATELY_S: Final = 1.0
+"""Time after a program's request during which it is expected to make the same request for the next entries."""
+
+DOTS: Final = (b".", b"..")
+
+DIRECTORIES_MAX: Final = 1024
+NAMES_MAX: Final = 131_072
+"""Maximum number of cached names over all directories (about 30 MiB). du and find read 100,000 before they stat."""
+KEPT_S: Final = 10.0
+"""Time after which unused prefetched names are ignored."""
+
+JOBS_MAX: Final = 64
+"""Maximum number of background prefetch jobs."""
+WAIT_S: Final = 1.0
+"""Time that a request waits for a running prefetch.  It then sends its own query, which can be interrupted."""
+
+SUBDIRECTORIES_AT_ONCE: Final = 16
+"""Number of subdirectories, and also of siblings, that are prefetched when a program enters a directory."""
+
+MISSES_MIN: Final = 3
+"""Number of stat(2) cache misses in a directory after which the directory's names are prefetched."""
+ENTRIES_FOR_MISS: Final = 16
+"""Number of entries whose batched attribute fetch costs about as much CPU time as the query for one cache miss."""
+MISSES_LARGE: Final = 32
+"""Number of stat(2) cache misses in a directory after which the prefetcher goes beyond the first page of names.
+
+It then lists more names, or fetches attributes for the entries that come next in the program's order of access.
+"""
+LARGE_BYTES: Final = 256 * 1024
+ANSWER_ENTRIES: Final = 2048
+"""Maximum bytes and names in one large directory fetch.  With many more, attributes would expire before all arrive."""
+BATCH_ENTRIES: Final = 255
+"""Number of directory entries whose attributes, with the directory's own, fill one query message."""
+SHARED_ENTRIES: Final = 32
+"""Maximum number of entries per attribute prefetch while other work on the mount would have to wait behind it."""
+IN_A_ROW_S: Final = 0.25
+"""Maximum gap between cache misses that count as consecutive.  At a slower pace, prefetched attributes would expire."""
+
+ENTRIES_MAX: Final = 65_536
+"""Maximum number of listed entries that are remembered in case they are removed (about 8 MiB)."""
+
+ENTRIES_FOR_REMOVAL: Final = 8
+HISTORIES_AT_ONCE: Final = 256
+"""Entries whose version histories (which an update must carry) each consecutive unlink may prefetch, and the limit."""
+
+IN_ORDER_MIN: Final = 8
+"""Number of removals in listing order after which the mount acquires delegations for the next entries.
+
+That recalls other mounts' leases.
+"""
+TAKEN_AT_ONCE: Final = 32
+TAKEN_ENTRIES_MAX: Final = 400
+"""Maximum directory size for acquiring its entries' delegations.  A larger one is unlikely to be delegated itself."""
+
+_ORDERS: Final = (attrgetter("name"), attrgetter("cookie"), attrgetter("fileid"))
+"""Sort keys for the orders in which programs visit entries: by name, as listed, or by inode number like fts(3)."""
+
+_Attributes = dict[int, fattr3 | None]
+
+
+class DirectoryPage(NamedTuple):
+    """One page of a directory listing: entries together with their attributes."""
+
+    names: READDIR3res
+    entries: tuple[entryplus3, ...]
+    asked: float
+    """Time at which the request that confirmed these names was sent, on the inode table's clock."""
+
+
+class DirectoryPageFetcher:
+    """The fetcher of directory pages, which adds the entries' attributes to a list of names."""
+
+    def __init__(self, service: MetadataService, files: FileTable) -> None:
+        self._service, self._files, self._now = service, files, files.inodes.now
+        self.removed_at = -math.inf
+        """Time at which a program was last seen removing entries in listing order."""
+        self.changed_at = -math.inf
+        """Time at which this mount last changed a directory."""
+        self.on_page: Callable[[Sequence[entryplus3], Credentials], object] = lambda *_: None
+        """Called with the entries of each page that is cached, and the user who got them."""
+
+    @property
+    def is_shared(self) -> bool:
+        """True if the mount recently changed a directory and round trips are short, so large pages would delay that.
+
+        With distant replicas, the other work waits for the network rather than for a page of a listing.
+        """
+        return self._now() - self.changed_at < LATELY_S and not self.is_far
+
+    @property
+    def is_far(self) -> bool:
+        return self._service.round_trip_s() >= FAR_S
+
+    async def complete(self, who: Credentials, obj: int, names: READDIR3res, asked: float) -> DirectoryPage:
+        """Fetch the attributes for names that were just listed, and return the page."""
+        return _page(obj, names, await self._attributes(who, obj, names), asked)
+
+    def bare(self, obj: int, names: READDIR3res, asked: float) -> DirectoryPage:
+        """Return a page without attributes for names that were just listed."""
+        return _page(obj, names, {}, asked)
+
+    async def renew(self, who: Credentials, obj: int, names: READDIR3res) -> DirectoryPage | None:
+        """Fetch attributes for names of any age.  Return None if the directory or its permissions have changed."""
+        asked = self._now()
+        attributes = await self._attributes(who, obj, names, obj)
+        return _page(obj, names, attributes, asked) if _is_unchanged(names, attributes[obj]) else None
+
+    async def _attributes(self, who: Credentials, obj: int, names: READDIR3res, *more: int) -> _Attributes:
+        service, objects = self._service, [*more, *{entry.fileid for entry in named(names.entries)}]
+        is_removing = self._now() - self.removed_at < LATELY_S and shows_ids(names.dir_attributes, who)
+        lease_on = self._files.write_back.lease_on
+        attributes: _Attributes = {}
+
+        async def ask(some: Sequence[int]) -> None:
+            for_update = is_removing and not all(lease_on(each) or service.can_update(each) for each in some)
+            attributes.update(await service.attributes_of(who, some, for_update=for_update))
+
+        is_split = self.is_far and not lease_on(obj)
+        await run_concurrently(*[partial(ask, some) for some in (service.batches(objects) if is_split else [objects])])
+        return attributes
+
+    def learn(self, page: DirectoryPage, who: Credentials) -> Mark | None:
+        """Cache a page's names and attributes, and return the result of :meth:`NameCache.found`."""
+        files, directory = self._files, page.names.dir_attributes
+        files.learn(directory, page.asked)
+        for entry in page.entries:
+            files.learn(entry.name_attributes, page.asked)
+        if not shows_ids(directory, who):
+            return None
+        self.on_page(page.entries, who)
+        bindings = [(entry.name, entry.fileid) for entry in page.entries if entry.name not in DOTS]
+        return files.names.found(directory, bindings, page.asked)
+
+
+def _page(obj: int, names: READDIR3res, attributes: _Attributes, asked: float) -> DirectoryPage:
+    attributes[obj] = names.dir_attributes
+    entries = [entryplus3(each, name, at, attributes.get(each), each, kind) for each, name, at, kind in names.entries]
+    return DirectoryPage(names, tuple(entries), asked)
+
+
+def named(entries: Sequence[entry3]) -> list[entry3]:
+    """Return the entries without ``.`` and ``..``."""
+    return [entry for entry in entries if entry.name not in DOTS]
+
+
+def shows_ids(attributes: fattr3 | None, cred: Credentials) -> TypeGuard[fattr3]:
+    """Return whether a listing includes the entries' object ids, which requires search permission on the directory."""
+    if attributes is None:
+        return False
+    return cred.uid == 0 or bool(attributes.granted_to(cred) & SEARCH)
+
+
+@dataclass(eq=False, slots=True)
+class _CachedListing:
+    """The prefetched names and access pattern of one directory, kept until this mount changes it."""
+
+    who: Credentials
+    used: float
+    names: READDIR3res | None = None
+    """A contiguous run of the listing, all fetched at the same directory ctime."""
+    is_first_page: bool = True
+    """True if ``names`` is just the first page."""
+    orders: list[list[entry3]] = field(default_factory=lambda: [[] for _ in _ORDERS])
+    """The same entries sorted by each key in ``_ORDERS``.  They are sorted only when a cache miss needs them."""
+    coming: trio.Event | None = None
+    """Set when the fetch of names in progress has finished or failed."""
+    misses: int = 0
+    """Number of consecutive stat(2) cache misses in the directory, including those that prefetching has avoided."""
+    unspent: int = 0
+    """Number of those misses since names were last fetched."""
+    missed: float = -math.inf
+    last: entry3 | None = None
+    """The prefetched entry that had the most recent cache miss."""
+    way: int = 0
+    """Index in ``_ORDERS`` of the sort order (name, cookie or inode) that predicted the most recent cache miss."""
+    batch: int = 0
+    """Number of entries whose attributes were prefetched for the most recent cache miss."""
+    scanned: float = -math.inf
+
+    @property
+    def is_listed(self) -> bool:
+        return self.names is not None or self.coming is not None
+
+    @property
+    def entries(self) -> tuple[entry3, ...]:
+        return () if self.names is None else self.names.entries
+
+    def add(self, cookie: int, names: READDIR3res) -> None:
+        """Add the names that follow a cookie.  They replace the cached names, unless they continue them."""
+        held, kept = self.names, self.entries
+        if not (held and kept and kept[-1].cookie == cookie and _is_unchanged(held, names.dir_attributes)):
+            kept = ()
+        if (excess := len(kept) + len(names.entries) - NAMES_MAX) > 0:
+            # Drop extra names, or every further page would cause a full re-sort.
+            kept = kept[excess + NAMES_MAX // 8 :]
+        if len(kept) < len(self.entries):
+            self.orders = [[] for _ in _ORDERS]
+        self.names = names._replace(entries=kept + names.entries)
+        self.is_first_page = self.is_first_page and not cookie
+
+    def find(self, name: bytes) -> entry3 | None:
+        """Return the cached entry with this name, or None."""
+        for key, order in zip(_ORDERS, self.orders, strict=True):
+            new = self.entries[len(order) :]
+            if len(new) > BATCH_ENTRIES:
+                order += new
+                order.sort(key=key)
+            else:
+                # Insert a few entries individually: a sort visits all names, and a listing can have thousands of pages.
+                for entry in new:
+                    insort(order, entry, key=key)
+        place = bisect_left(self.orders[0], name, key=_ORDERS[0])
+        return next((entry for entry in self.orders[0][place : place + 1] if entry.name == name), None)
+
+    def follow(self, entry: entry3) -> tuple[int, list[entry3]]:
+        """Return how many entries a program has advanced since its last cache miss, and the entries to prefetch.
+
+        These start at ``entry``.  There are none unless, in one of the sort orders, the entry comes soon after the last
+        miss or the entries prefetched for it.
+        """
+        last, steps = self.last or entry, {}
+        for way, (key, order) in enumerate(zip(_ORDERS, self.orders, strict=True)):
+            place = bisect_left(order, key(entry), key=key)
+            step = place - bisect_left(order, key(last), key=key)
+            if step > 0 and (skipped := step - (self.batch if way == self.way else 0)) <= ENTRIES_FOR_MISS:
+                steps[skipped] = way, step, order[place : place + BATCH_ENTRIES]
+        self.way, step, batch = steps[min(steps)] if steps else (0, 1, [])
+        self.last, self.batch = entry, 0
+        return step, batch
+
+
+def _is_unchanged(names: READDIR3res, present: fattr3 | None) -> bool:
+    """Return whether a directory's ctime is the same as when these names were fetched."""
+    return names.dir_attributes is not None and present is not None and names.dir_attributes.ctime == present.ctime
+
+
+def _is_older(names: READDIR3res, known: fattr3) -> bool:
+    return names.dir_attributes is None or names.dir_attributes.ctime < known.ctime
+
+
+@dataclass(eq=False, slots=True)
+class _UnlistedSubdirectories:
+    """The subdirectories in one page of a listing whose own names are yet to be prefetched."""
+
+    who: Credentials
+    unlisted: deque[int]
+
+
+class DirectoryPrefetcher:
+    """The prefetcher of directory listings and attributes.  Its background jobs run inside :meth:`run`."""
+
+    def __init__(self, service: MetadataService, files: FileTable, pages: DirectoryPageFetcher) -> None:
+        self._service, self._files, self._pages = service, files, pages
+        self._now = files.inodes.now
+        self._directories: OrderedDict[int, _CachedListing] = OrderedDict()
+        self._names = 0
+        self._unopened: OrderedDict[int, _UnlistedSubdirectories] = OrderedDict()
+        self._scanned = -math.inf
+        self._nursery: trio.Nursery | None = None
+        self._jobs = 0
+
+    async def run(self) -> None:
+        """Run jobs until cancelled."""
+        async with trio.open_nursery() as self._nursery:
+            try:
+                await trio.sleep_forever()
+            finally:
+                self._nursery = None
+
+    def start(self, job: Callable[[], Awaitable[object]]) -> bool:
+        """Start an optional background job, unless too many are running.  Return whether it was started."""
+        if self._nursery is None or self._jobs >= JOBS_MAX:
+            return False
+        self._jobs += 1
+        self._nursery.start_soon(self._do, job)
+        return True
+
+    async def _do(self, job: Callable[[], Awaitable[object]]) -> None:
+        runs_concurrently.set(True)
+        with suppress(QunfsError, OSError):  # OSError means that a soft mount timed out.
+            await job()
+        self._jobs -= 1
+
+    # --- cached names -------------------------------------------------------------------------------------------------
+
+    def drop(self, obj: int) -> None:
+        """Discard a directory's prefetched names, including those of a fetch in progress."""
+        directory = self._directories.pop(obj, None)
+        if directory is not None:
+            self._names -= len(directory.entries)
+
+    def keep(self, obj: int, who: Credentials, names: READDIR3res, cookie: int = 0) -> None:
+        """Cache the page of names that follows a cookie, because it will probably be needed again."""
+        if not self._files.write_back.lease_on(obj):
+            directory = self._find(obj, who) if cookie else None
+            self._hold(obj, directory or self._begin(obj, who), cookie, names)
+
+    def _find(self, obj: int, who: Credentials) -> _CachedListing | None:
+        directory = self._directories.get(obj)
+        is_usable = directory is not None and directory.who == who and self._now() - directory.used < KEPT_S
+        return directory if is_usable else None
+
+    def _begin(self, obj: int, who: Credentials) -> _CachedListing:
+        self.drop(obj)
+        if len(self._directories) >= DIRECTORIES_MAX:
+            self.drop(next(iter(self._directories)))
+        directory = self._directories[obj] = _CachedListing(who, self._now())
+        return directory
+
+    def _hold(self, obj: int, directory: _CachedListing, cookie: int, names: READDIR3res) -> None:
+        if self._directories.get(obj) is not directory or not shows_ids(names.dir_attributes, directory.who):
+            return
+        self._names -= len(directory.entries)
+        directory.add(cookie, names)
+        self._names += len(directory.entries)
+        self._use(obj, directory)
+        while self._names > NAMES_MAX:
+            self.drop(next(iter(self._directories)))
+
+    def _use(self, obj: int, directory: _CachedListing) -> None:
+        directory.used = self._now()
+        self._directories.move_to_end(obj)
+
+    def _list(self, obj: int, directory: _CachedListing) -> None:
+        """Start fetching a directory's first page, or the names after the cached ones, wrapping around at the end."""
+        who, held, coming = directory.who, directory.names, trio.Event()
+        cookie = 0 if held is None or held.eof else held.entries[-1].cookie
+
+        async def fetch() -> None:
+            try:
+                if held is None:
+                    names = await self._service.page(who, obj, 0, PAGE_BYTES)
+                else:
+                    names = await self._service.readdir(who, obj, cookie, COOKIE_VERIFIER, LARGE_BYTES)
+                if names.status is nfsstat3.NFS3_OK:
+                    self._hold(obj, directory, cookie, names)
+                    if held is None and not coming.statistics().tasks_waiting:  # A waiter fetches them itself.
+                        await self._lease_entries(obj, who, names)
+            finally:
+                coming.set()
+
+        if (directory.coming is None or directory.coming.is_set()) and self.start(fetch):
+            directory.coming, directory.unspent = coming, 0
+            directory.is_first_page = held is None
+
+    async def _lease_entries(self, obj: int, who: Credentials, names: READDIR3res) -> None:
+        """Fetch the attributes in a small, leased directory.  The client keeps them for as long as they are leased."""
+        is_small = len(names.entries) <= MISSES_MIN * ENTRIES_FOR_MISS
+        if is_small and self._files.leased(obj, who) and (page := await self._pages.renew(who, obj, names)):
+            self._pages.on_page(page.entries, who)
+
+    def _may_speculate(self, obj: int, who: Credentials) -> bool:
+        """Return whether to guess what a program needs next: if waiting is costly, or leases will keep the answers."""
+        return self._pages.is_far or self._files.leased(obj, who) is not None
+
+    async def _renewed(self, obj: int, directory: _CachedListing, names: READDIR3res) -> DirectoryPage | None:
+        """Fetch attributes for cached names, or return None if the directory changed or the mount took a file lock."""
+        page = await self._pages.renew(directory.who, obj, names)
+        if page is None or self._directories.get(obj) is not directory or page.asked < self._files.inodes.outdated:
+            self.drop(obj)
+            return None
+        return page
+
+    # --- programs that list directories -------------------------------------------------------------------------------
+
+    def listed(self, who: Credentials, names: READDIR3res, *, walks: bool) -> None:
+        """Record the subdirectories in a listing.  If the program is known to recurse (``walks``), prefetch some."""
+        if not (shows_ids(names.dir_attributes, who) and self._may_speculate(names.dir_attributes.fileid, who)):
+            return
+        siblings = _UnlistedSubdirectories(
+            who, deque(entry.fileid for entry in named(names.entries) if entry.type is ftype3.NF3DIR)
+        )
+        for obj in siblings.unlisted:
+            remember(self._unopened, obj, siblings)
+        if walks:
+            self._list_some(siblings)
+
+    def _list_some(self, siblings: _UnlistedSubdirectories) -> None:
+        left = SUBDIRECTORIES_AT_ONCE
+        while left and siblings.unlisted and self._jobs < JOBS_MAX:
+            obj = siblings.unlisted.popleft()
+            if obj in self._unopened and self._list_unless_known(obj, siblings.who):
+                left -= 1
+
+    def _list_unless_known(self, obj: int, who: Credentials) -> bool:
+        directory, view = self._find(obj, who), self._files.leased(obj, who)
+        if self._files.write_back.lease_on(obj) or (directory and directory.is_listed) or (view and view.is_whole):
+            return False
+        self._list(obj, directory or self._begin(obj, who))
+        return True
+
+    def opened(self, obj: int, who: Credentials) -> None:
+        """Record an opendir.  If the directory was in a recent listing, prefetch its names and its siblings' names."""
+        siblings = self._unopened.pop(obj, None)
+        if siblings is not None and siblings.who == who:
+            self._list_unless_known(obj, who)
+            self._list_some(siblings)
+
+    async def first_page(self, obj: int, who: Credentials) -> DirectoryPage | None:
+        """Return the first page if its names were prefetched and are still valid, otherwise None.
+
+        Call this at the READDIR and not at the OPENDIR, because FUSE does not report rewinddir.
+        """
+        directory = self._find(obj, who)
+        if directory is None or not directory.is_listed:
+            return None
+        await _wait_for_names(directory)
+        names, known = directory.names, self._files.inodes.newest(obj)
+        if names is None or not directory.is_first_page or (known and _is_older(names, known[0])):
+            return None
+        self.listed(directory.who, names, walks=True)
+        page = await self._renewed(obj, directory, names)
+        self.drop(obj)
+        return page
+
+    # --- programs that stat entries without listing them --------------------------------------------------------------
+
+    async def missed(self, obj: int, name: bytes, who: Credentials) -> bool:
+        """Record a cache miss of a stat(2), and return whether a batch that includes the entry was fetched.
+
+        The batch replaces the round trip that the single request would have taken.
+        """
+        files, now = self._files, self._now()
+        if not (files.names.is_believed and files.inodes.left(now)) or files.write_back.lease_on(obj):
+            return False
+        directory = self._find(obj, who) or self._begin(obj, who)
+        if files.inodes.left(directory.scanned):
+            return False
+        names, entry = directory.names, directory.find(name)
+        passed, batch = (1, []) if entry is None else directory.follow(entry)
+        if now - directory.missed > IN_A_ROW_S * passed:
+            # A program that has just scanned another directory will probably scan this one too.
+            keeps_scanning = (names is not None or self._may_speculate(obj, who)) and now - self._scanned < IN_A_ROW_S
+            directory.misses, directory.unspent, passed = MISSES_MIN if keeps_scanning else 0, 0, 1
+        directory.misses += passed
+        directory.unspent += passed
+        directory.missed, count = now, len(directory.entries)
+        if names is None or entry is None:
+            # Require more misses in a large directory, because more names take longer to sort.
+            is_paid = directory.unspent >= max(MISSES_LARGE, count // BATCH_ENTRIES)
+            if is_paid if directory.is_listed else directory.misses >= MISSES_MIN:
+                self._list(obj, directory)
+            return False
+        if batch and directory.misses >= MISSES_LARGE:
+            batch = batch[:SHARED_ENTRIES] if self._pages.is_shared else batch
+            # Deduct the cost of this prefetch from the miss count, so that prefetches that do not pay off become rare.
+            directory.misses -= len(batch) // ENTRIES_FOR_MISS
+            return await self._scan(obj, directory, names._replace(entries=tuple(batch)))
+        if not names.eof or count > ANSWER_ENTRIES or directory.misses < max(MISSES_MIN, count / ENTRIES_FOR_MISS):
+            return False
+        directory.scanned = now
+        return await self._scan(obj, directory, names)
+
+    def found_nothing(self, obj: int) -> None:
+        """Uncount a cache miss for a name that does not exist, because prefetching cannot save that lookup."""
+        directory = self._directories.get(obj)
+        if directory is not None and directory.misses:
+            directory.misses -= 1
+            directory.unspent -= 1
+
+    async def _scan(self, obj: int, directory: _CachedListing, names: READDIR3res) -> bool:
+        directory.batch = len(names.entries)
+        self._use(obj, directory)
+        self.listed(directory.who, names, walks=True)
+        if siblings := self._unopened.get(obj):
+            self._list_some(siblings)
+        page = await self._renewed(obj, directory, names)
+        if page is not None:
+            self._pages.learn(page, directory.who)
+            self._scanned = self._now()
+        return page is not None
+
+
+async def _wait_for_names(directory: _CachedListing) -> None:
+    if directory.coming is not None and not directory.coming.is_set():
+        with trio.move_on_after(WAIT_S):
+            await directory.coming.wait()
+
+
+class _RemovalPrefetchStage(IntEnum):
+    """How much has already been requested in preparation for removing an entry."""
+
+    NOTHING = 0
+    HISTORIES = 1
+    DELEGATION = 2
+
+
+_Entries = OrderedDict[int, _RemovalPrefetchStage]
+"""The remaining entries of a directory in listing order, each with what has been prefetched for it."""
+
+
+class RemovalPrefetcher:
+    """The prefetcher for programs that remove the entries they have listed, such as ``rm -r``.
+
+    An update must carry the replicas' version histories of its objects, and can be queued for write-back only if they
+    are delegated to this mount.  Histories and delegations are requested in batches for the next entries.
+    """
+
+    def __init__(self, service: MetadataService, files: FileTable, pages: DirectoryPageFetcher) -> None:
+        self._service, self._files, self._pages = service, files, pages
+        self._listed: OrderedDict[int, _Entries] = OrderedDict()
+        self._entries = 0
+        self._last = 0.0
+        self._in_a_row = self._in_order = self._history_budget = 0
+
+    def listed(self, directory: int, names: READDIR3res, *, is_first: bool) -> None:
+        """Remember the entries of a page that a program has listed."""
+        entries = self._listed.pop(directory, None) or _Entries()
+        self._entries -= len(entries)
+        if is_first:
+            entries.clear()
+        if len(entries) < ENTRIES_MAX - len(names.entries):
+            entries.update((entry.fileid, _RemovalPrefetchStage.NOTHING) for entry in named(names.entries))
+        self._listed[directory] = entries
+        self._entries += len(entries)
+        while self._entries > ENTRIES_MAX or len(self._listed) > DIRECTORIES_MAX:
+            self._entries -= len(self._listed.popitem(last=False)[1])
+
+    async def before(self, directory: int, name: bytes, who: Credentials) -> None:
+        """Prefetch version histories or delegations for the removal of a name, and for those likely to follow."""
+        entries = self._listed.get(directory)
+        obj = self._files.names.object_at(directory, name) if entries else None
+        if not entries or obj is None or obj not in entries:
+            return
+        self._count(is_in_order=obj == next(iter(entries)))
+        asked, write_back = entries.pop(obj), self._files.write_back
+        self._entries -= 1
+        if self._in_a_row < 2:
+            return
+        if write_back.lease_on(obj) and write_back.lease_on(directory):
+            return
+        if asked < _RemovalPrefetchStage.DELEGATION and self._should_acquire_delegations(directory, entries):
+            objects = [directory, obj, *_next(entries, _RemovalPrefetchStage.DELEGATION, TAKEN_AT_ONCE)]
+            objects = [each for each in objects if not write_back.lease_on(each)]
+            await self._fetch_histories(objects, who)
+            await run_concurrently(*[partial(self._service.take, who, each) for each in objects])
+        elif asked < _RemovalPrefetchStage.HISTORIES and not self._service.can_update(obj):
+            others = _next(entries, _RemovalPrefetchStage.HISTORIES, self._history_budget)
+            self._history_budget -= len(others)
+            await self._fetch_histories([obj, *others], who)
+
+    def _count(self, *, is_in_order: bool) -> None:
+        now = self._files.inodes.now()
+        if now - self._last > LATELY_S:
+            self._in_a_row = self._in_order = self._history_budget = 0
+        self._last = now
+        self._in_a_row += 1
+        self._history_budget = min(HISTORIES_AT_ONCE - 1, self._history_budget + ENTRIES_FOR_REMOVAL)
+        self._in_order = self._in_order + 1 if is_in_order else 0
+        if self._in_order > 1:
+            self._pages.removed_at = now
+
+    def _should_acquire_delegations(self, directory: int, entries: _Entries) -> bool:
+        """Return whether to acquire delegations for the next entries, so that their removals can be queued.
+
+        With a short round trip to the replicas, acquiring a delegation costs more than queuing the removal saves.
+        """
+        write_back = self._files.write_back
+        if (
+            write_back.joins_changes
+            or not self._pages.is_far
+            or self._in_order < IN_ORDER_MIN
+            or not write_back.lease()
+        ):
+            return False
+        return bool(write_back.lease_on(directory)) or 1 < len(entries) <= TAKEN_ENTRIES_MAX
+
+    async def _fetch_histories(self, objects: list[int], who: Credentials) -> None:
+        """Fetch the replicas' version histories of these objects, which an update of them must carry.
+
+        Also cache the attributes in the replies, for lookups of entries that were listed without attributes.
+        """
+        service, asked = self._service, self._files.inodes.now()
+
+        async def fetch(batch: list[int]) -> None:
+            for attributes in (await service.attributes_of(who, batch, for_update=True)).values():
+                self._files.learn(attributes, asked)
+
+        batches = service.batches(obj for obj in objects if not service.can_update(obj))
+        await run_concurrently(*[partial(fetch, batch) for batch in batches])
+
+
+def _next(entries: _Entries, wanted: _RemovalPrefetchStage, count: int) -> list[int]:
+    """Return up to ``count`` entries for which ``wanted`` has not been requested yet, and mark them as requested."""
+    objects = list(islice((obj for obj, asked in entries.items() if asked < wanted), count))
+    entries.update(dict.fromkeys(objects, wanted))
+    return objects

@@ -1,0 +1,147 @@
+"""Generate systemd units and a logrotate configuration for this machine."""
+
+import contextlib
+import grp
+import os
+import pwd
+import re
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from qunfs.admin.deploy.templates import Deployment, filled
+from qunfs.cluster import Cluster
+from qunfs.host.processes import followed, log_directory
+from qunfs.host.systemd_units import (
+    DEFAULT_PREFIX,
+    directory_in,
+    linked_disks,
+    mount_unit,
+    plain,
+    prefix_in,
+    servers_with_keys,
+)
+from qunfs.maintenance.upkeep.schedule import keeper_here
+from qunfs.protocol.model.errors import LocalError
+
+FSTAB: Final = Path("/etc/fstab")
+_TIMERS: Final = {"gc": "*-*-* 02:00", "scrub": "Sun *-*-* 04:00"}
+
+
+def unit_prefix(cluster: Cluster, name: str | None, folder: Path, force: bool, warn: Callable[[str], None]) -> str:
+    """Return the name prefix for the cluster's units in ``folder``.  Without ``name``, existing units keep theirs.
+
+    Raises LocalError if the cluster would get two sets of units, or would overwrite another cluster's without
+    ``force``.
+    """
+    present = prefix_in(folder, cluster)
+    prefix = (present or DEFAULT_PREFIX) if name is None else f"{DEFAULT_PREFIX}-{name}"
+    if present not in (None, prefix):
+        raise LocalError(f"{folder}: this cluster has the units {present}-*; disable and remove them, or omit --name")
+    for kind in ("server@", "upkeep", "nfs"):
+        unit = folder / f"{prefix}-{kind}.service"
+        if (other := directory_in(unit)) is None or other == cluster.directory.resolve():
+            continue
+        if not force:
+            raise LocalError(f"{unit}: is for {other}; give this cluster its own --name, or replace it with --force")
+        if os.path.exists(other):
+            warn(f"warning: {unit} was for {other}; if that is still in use, deploy it again with its own --name")
+    return prefix
+
+
+def systemd(cluster: Cluster, client: str | None, prefix: str = DEFAULT_PREFIX) -> Deployment:
+    """Return units for the servers and the client whose keys are here.  Raises LocalError."""
+    cluster = next((one for one in cluster.sets() if servers_with_keys(one)), cluster)
+    servers = servers_with_keys(cluster)
+    name = cluster.client(client).name
+    keeper = keeper_here(cluster, name) if cluster.replicates_contents else None
+    values = _values(cluster, servers, name, prefix) | {"upkeep": f" {prefix}-upkeep.service" if keeper else ""}
+    files, steps = {}, ["with these in /etc/systemd/system: systemctl daemon-reload"]
+    if servers:
+        own = {"mounts": _mounts(cluster), "label": cluster.label(0).removesuffix("0") + "%i"}
+        files[f"{prefix}-server@.service"] = filled("systemd/qunfs-server@.service", **own, **values)
+        steps.append("systemctl enable --now " + " ".join(f"{prefix}-server@{server}" for server in servers))
+    if client is not None or cluster.client_directory(name).is_dir():
+        cluster.client_tls(name)
+        files[f"{prefix}-nfs.service"] = filled("systemd/qunfs-nfs.service", **values)
+        steps.append(f"to serve NFS: systemctl enable --now {prefix}-nfs")
+        if cluster.replicates_contents:
+            files |= _timers(values)
+    if keeper:
+        files[f"{prefix}-upkeep.service"] = filled("systemd/qunfs-upkeep.service", keeper=keeper, **values)
+        if not servers:
+            steps.append(f"gc and scrub start with it, or alone: systemctl enable --now {prefix}-upkeep")
+    if not files:
+        raise LocalError(f"{cluster.directory}: no server's or client's keys are here; see qunfs card or qunfs bundle")
+    return Deployment(files, steps)
+
+
+def logrotate(cluster: Cluster) -> Deployment:
+    """Return a logrotate configuration for the logs of ``qunfs up`` and ``qunfs mount``.  Raises LocalError."""
+    logs = log_directory(cluster)
+    user, group = _owner(logs if logs.exists() else cluster.directory)
+    text = filled("logrotate/qunfs", directory=plain(cluster.directory.resolve()), user=user, group=group)
+    return Deployment({"qunfs": text}, ["with this in /etc/logrotate.d: start replicas and mounts with QUNFS_LOG_MB=0"])
+
+
+def _timers(values: dict[str, str]) -> dict[str, str]:
+    """Return systemd services and timers for gc and scrub.
+
+    ``qunfs upkeep`` schedules those jobs itself, but set-up scripts for old releases use these units.
+    """
+    files, prefix = {}, values["prefix"]
+    for job, when in _TIMERS.items():
+        options = f"{job.upper()}_OPTIONS"
+        files[f"{prefix}-{job}.service"] = filled("systemd/upkeep.service", job=job, options=options, **values)
+        files[f"{prefix}-{job}.timer"] = filled("systemd/upkeep.timer", job=job, when=when, prefix=prefix)
+    return files
+
+
+def _mounts(cluster: Cluster) -> str:
+    """Return the names of the mount units that systemd generates from the cluster's lines in fstab."""
+    units = []
+    with contextlib.suppress(FileNotFoundError):
+        for line in FSTAB.read_bytes().splitlines():
+            fields = [re.sub(rb"\\([0-3][0-7]{2})", lambda code: bytes([int(code[1], 8)]), one) for one in line.split()]
+            match fields:
+                case [source, where, b"qunfs" | b"fuse.qunfs", *_] if source.startswith(b"/"):
+                    if followed(Path(os.fsdecode(source))) == followed(cluster.directory):
+                        units.append(mount_unit(followed(Path(os.fsdecode(where)))))
+    return " ".join(units)
+
+
+def _values(cluster: Cluster, servers: list[int], client: str, prefix: str) -> dict[str, str]:
+    directory, contents = cluster.directory.resolve(), followed(cluster.contents_directory(client))
+    disks = [disk for server in servers for disk in linked_disks(cluster, server)]
+    needed = (directory, contents, *disks, Path(sys.executable), Path(__file__))
+    needs_tmp = any(path.is_relative_to(tmp) for path in needed for tmp in ("/tmp", "/var/tmp"))  # noqa: S108
+    return {
+        "directory": plain(directory),
+        "prefix": prefix,
+        "client": client,
+        "contents": plain(contents),
+        "other_disks": "".join(f' "{plain(disk)}"' for disk in disks),
+        # systemd's "-" prefix lets a disk be missing, as after a move to new servers.
+        "writable_disks": "".join(f' "-{plain(disk)}"' for disk in disks),
+        "program": _program(),
+        "local_servers": "".join(f" {prefix}-server@{server}.service" for server in servers),
+        "sandbox": filled(
+            "systemd/sandbox.part", prefix=prefix, user=_owner(directory)[0], private_tmp="no" if needs_tmp else "yes"
+        ),
+    }
+
+
+def _program() -> str:
+    """Return the command that runs this installation of qunfs, regardless of PATH."""
+    python = Path(sys.executable)
+    script = python.with_name("qunfs")
+    return f'"{plain(script)}"' if script.exists() else f'"{plain(python)}" -m qunfs.cli.main'
+
+
+def _owner(directory: Path) -> tuple[str, str]:
+    found = directory.stat()
+    try:
+        return pwd.getpwuid(found.st_uid).pw_name, grp.getgrgid(found.st_gid).gr_name
+    except KeyError:
+        raise LocalError(f"{directory}: its owner or group has no name here; change them: chown -R") from None

@@ -1,0 +1,131 @@
+"""Keep ``status`` from advising a command that would be refused, or would wait for ever.
+
+Each step of a remedy is put to the check that its command makes.  If that fails, the remedy says what has to come
+first.  The rules look only at the actions of steps, never at their words.
+"""
+
+from collections.abc import Set
+from typing import Final
+
+from qunfs.admin.health.codes import Code, Problem
+from qunfs.admin.health.problems import problems
+from qunfs.admin.health.replicas import NOT_RUNNING, beyond_rebuilding, what_is_missing
+from qunfs.admin.health.stop_safety import Action, obstacles
+from qunfs.admin.health.view import ClusterView
+from qunfs.base._steps import Do, Step, Steps, actions_of, note
+from qunfs.base.formatting import named
+from qunfs.net.blocks.placing import copies
+from qunfs.protocol.model.quorum import mask_of
+
+_NEED_QUORUM: Final = {Do.SCRUB, Do.GC, Do.FSCK, Do.TAKE_SNAPSHOT, Do.DUMP}
+_REBUILDS: Final = {Do.REBUILD, Do.FROM_NOTHING}
+
+
+def advised(view: ClusterView) -> list[Problem]:
+    """Return all problems, the worst first, with remedies that can be followed now."""
+    return [view._with_remedy(one, _possible_steps(view, one)) for one in problems(view)]
+
+
+def _possible_steps(view: ClusterView, one: Problem) -> Steps:
+    """Return a problem's steps, or others if one of them would fail now."""
+    return _other_steps(view, one) or one._steps
+
+
+def failing_to_start(view: ClusterView) -> list[int]:
+    """Return the servers for which ``qunfs up`` would fail on this machine."""
+    return sorted({*view.missing_disks, *view.unreadable, *_stuck(view)})
+
+
+def _stuck(view: ClusterView) -> set[int]:
+    """Return this machine's stopped replicas that have no usable data, if the others are too few to rebuild them."""
+    empty = [row["server"] for row in view.rows if row["state"] == NOT_RUNNING and "lacks_data" in row]
+    return {*empty, *view.unreadable} if beyond_rebuilding(view.status, [*empty, *view.unreadable]) else set()
+
+
+def _other_steps(view: ClusterView, one: Problem) -> Steps:
+    server, actions = one.server, actions_of(one._steps)
+    if server is not None:
+        if actions & {Do.MOUNT_DISK, Do.GIVE_UP_DISK}:
+            return _instead_of_giving_up(view, one, server)
+        if server in _stuck(view) and server in view.unreadable:
+            if view._may_accept_loss(server):
+                lost = "its newest operations" + ", and every disk that is still not mounted" * bool(view.missing_disks)
+                return note("too few servers can rebuild it"), Step(Do.ACCEPT_LOSS, f"to give up {lost}:")
+            return (note("it cannot use its data, and too few servers can rebuild it; see its log"),)
+        if actions & {*_REBUILDS, Do.REPLACE} and (steps := _instead_of_rebuilding(view, one, server)):
+            return steps
+        if Do.UP in actions:
+            return _instead_of_up(view, server)
+    if actions & _NEED_QUORUM and what_is_missing(view.status):
+        return (note("first bring back the servers that operations wait for"),)
+    if Do.SCRUB in actions and (first := _before_scrubbing(view, one)):
+        return (note(first),)
+    return ()
+
+
+def _instead_of_giving_up(view: ClusterView, one: Problem, server: int) -> Steps:
+    """Return only the step that mounts a missing disk, unless the others can rebuild what is on it."""
+    if one.code is Code.REPLICA_DOWN and view.cluster.t and _before_rebuilding(view, server, actions_of(one._steps)):
+        mount = (step for step in one._steps if step.action is Do.MOUNT_DISK)
+        return (next(mount, Step(Do.MOUNT_DISK, "its disk is missing: mount it")),)
+    return ()
+
+
+def _instead_of_rebuilding(view: ClusterView, one: Problem, server: int) -> Steps:
+    """Return what to do if the rebuild or replacement of a server cannot run now."""
+    is_deleted = one.code is Code.DATA_DELETED
+    if not view.cluster.t:
+        save = Step(Do.DUMP if is_deleted else Do.STOP_AND_SALVAGE, "save the names for a new cluster:")
+        return note("no other server can rebuild it"), save
+    if not (first := _before_rebuilding(view, server, actions_of(one._steps))):
+        return ()
+    wait = note(f"its rebuild must wait for {first}")
+    is_liar = one.code is Code.SERVER_LIES and server not in view.missing_disks
+    if is_liar and not _before_rebuilding(view, server, {Do.REPLACE}):  # It may be refusing its peers.
+        return wait, Step(Do.REPLACE, condition="it may have been broken into")
+    if is_deleted:
+        dump = () if what_is_missing(view.status) else (Step(Do.DUMP, "save the names now:"),)
+        return note("do not restart it"), wait, *dump
+    return (wait,)
+
+
+def _before_scrubbing(view: ClusterView, one: Problem) -> str:
+    """Return what must come first if a scrub could take blocks for lost that are only out of reach."""
+    down = [server for server, state in view.blocks.items() if not state.is_up]
+    unsure = len(down) + sum(bool(state.losses) for state in view.blocks.values())
+    if down and (unsure >= copies(view.cluster.quorums) or one.code is Code.FILES_UNREADABLE):
+        return f"remove nothing yet; first bring back {named('block server', down)}, which may have the last copies"
+    return ""
+
+
+def _before_rebuilding(view: ClusterView, server: int, actions: Set[Do]) -> str:
+    """Return what the rebuild or replacement in a remedy has to wait for, or "" if it can run now."""
+    found = []
+    if Do.REPLACE in actions:
+        found += obstacles(view, Action.REPLACE, server)
+    if Do.FROM_NOTHING in actions:
+        found += obstacles(view, Action.REBUILD, server)
+    elif server in view.status.those(lambda one: one.has_deleted_files):
+        return f"the remedy of {Code.DATA_DELETED.name}"
+    if found:
+        codes = {one.code.name + ("" if one.server is None else f" on server {one.server}") for one in found}
+        return f"the remedy of {', '.join(sorted(codes))}"
+    if actions & _REBUILDS and server in view.missing_disks:
+        return "its disk"
+    ready = set(view.status.those(lambda one: one.is_ready)) - {server}
+    if view.cluster.quorums.lacking(mask_of(list(ready))):
+        return named("server", [other for other in range(view.cluster.n) if other != server and other not in ready])
+    return ""
+
+
+def _instead_of_up(view: ClusterView, server: int) -> Steps:
+    """Return how to start a server if ``qunfs up``, which starts all of this machine's, would fail for one."""
+    if not (failing := failing_to_start(view)) or view.rows[server]["state"] != NOT_RUNNING:
+        return ()
+    if server in failing:
+        return (note("its data is gone; bring back its own disk"),)
+    if "lacks_data" in view.rows[server] and (first := _before_rebuilding(view, server, set())):
+        return (note(f"its data is gone; its rebuild must wait for {first}"),)
+    if view.cluster.quorums.lacking(mask_of([server, *view.status.those(lambda one: not one.lacks_data)])):
+        return (Step(Do.UP, f"start it, and expect an error about {named('server', failing)}:"),)
+    return (Step(Do.REBUILD, "start it alone:"),)

@@ -1,0 +1,268 @@
+"""Query the servers for a :class:`ClusterView`.  Independent queries run concurrently, so timeouts do not add up."""
+
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import trio
+
+from qunfs.admin.health import accusations, direct_queries, proofs
+from qunfs.admin.health.probe import run_probe
+from qunfs.admin.health.replicas import (
+    CLOSED,
+    NOT_RUNNING,
+    SEALED,
+    ClusterStatus,
+    cut_off,
+    require_admitted,
+    suspects,
+    what_is_missing,
+)
+from qunfs.admin.health.view import (
+    BlockServerStatus,
+    ClusterView,
+    ProbeResult,
+    PublishedRecords,
+    ResizeProgress,
+    ResizeStage,
+)
+from qunfs.base.exception_groups import main_error
+from qunfs.client.blocks.client import BlockClient
+from qunfs.client.blocks.encryption import ContentsCipher
+from qunfs.client.driver.client import open_client
+from qunfs.client.driver.registers import open_registers
+from qunfs.client.driver.timeouts import ROUND_TRIPS, move_on_if_stalled
+from qunfs.cluster import Cluster, load
+from qunfs.host import disks, mounts
+from qunfs.host.serve_options import _Cause, _last_failure
+from qunfs.maintenance.snapshots.catalog import SKEW_NS, CatalogEntry, SnapshotHeader, parse_head_untrusted
+from qunfs.maintenance.snapshots.schedule import JOB as SNAPSHOT
+from qunfs.maintenance.snapshots.schedule import has_never_had_files
+from qunfs.maintenance.upkeep import (
+    _missing_blocks,
+    garbage_collection,
+    job_progress,
+    job_records,
+    mount_heartbeats,
+    notices,
+    scrubbing,
+)
+from qunfs.maintenance.upkeep.schedule import JOBS, jobs_on
+from qunfs.net.blocks import messages
+from qunfs.net.tls import TlsIdentity
+from qunfs.objects import REGISTRY
+from qunfs.protocol.client.lease_exemptions import View
+from qunfs.protocol.model.errors import LocalError, MalformedMessage, Moved, QunfsError
+from qunfs.protocol.model.in_flight import usual_time
+
+
+def collect(cluster: Cluster, client: str | None = None, seconds: float = 0.0, probe: bool = False) -> ClusterView:
+    """Return all that this machine can find out about the active servers.  With ``probe``, also try to read and write.
+
+    Raises LocalError if the machine has no usable keys.
+    """
+    try:
+        return _collect_once(cluster, client, seconds, probe)
+    except Moved:  # A resize has switched to the new servers during the queries.
+        return _collect_once(load(cluster.directory), client, seconds, probe)
+
+
+def _collect_once(cluster: Cluster, client: str | None, seconds: float, probe: bool) -> ClusterView:
+    if client is None and not cluster.client_directory(cluster.client().name).is_dir():
+        for servers in cluster.sets():
+            if direct_queries.server_keys(servers) is not None:
+                view = collect_servers(servers, None, seconds)
+                view.has_client_keys, view.resize = (
+                    False,
+                    ResizeProgress(ResizeStage.UNKNOWN, []) if cluster.resize else None,
+                )
+                return view
+    new = None if cluster.resize is None else new_servers(cluster, client, seconds)
+    switched = new if new is not None and new.is_believed(new.replicas) else None
+    view = ClusterView(switched or ClusterStatus(cluster, ()), time.time(), probe=ProbeResult() if probe else None)
+    view.client = cluster.client(client)
+    _fill(view, view.cluster.client_tls(client), seconds, view.client.name)
+    if new is not None:
+        is_sealed = view.status.is_believed(one for one in view.status.silent() if view.status.cause(one) == SEALED)
+        stage = ResizeStage.SWITCHED if switched else ResizeStage.SEALED if is_sealed else ResizeStage.COPYING
+        view.resize = ResizeProgress(stage, [server for server in new.silent() if new.cause(server) != CLOSED])
+    return view
+
+
+def collect_servers(cluster: Cluster, client: str | None = None, seconds: float = 0.0) -> ClusterView:
+    """Return the part of :func:`collect` that needs no quorum: enough to decide whether a server may be stopped."""
+    view = ClusterView(ClusterStatus(cluster, ()), time.time())
+    _fill(view, direct_queries.keys_here(cluster, client), seconds, None)
+    return view
+
+
+def new_servers(cluster: Cluster, client: str | None = None, seconds: float = 0.0) -> ClusterStatus:
+    """Return the status of the new servers of a resize.  They reply to ordinary clients only once they take over."""
+    new = cluster.sets()[-1]
+    return direct_queries.status_as(new, new.client_tls(client), range(new.n), seconds)
+
+
+def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | None) -> None:
+    """Query the servers, and fill in ``view``.  Without ``client``, skip job and mount records, and snapshot checks."""
+    cluster, seconds = view.cluster, seconds or direct_queries.TIMEOUT_S
+    if view.probe and cluster.client(client).rights != "rw":
+        raise LocalError(f"{client} may only read: check with a --client that may write")
+
+    def ask_replicas() -> None:
+        if not view.status.replicas:
+            view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
+        require_admitted(cluster, view.status.why)
+        # Query again: a client that seems connected to only some replicas may have been exiting.
+        if any(cut_off(view.status)) and not view.probe:
+            view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
+
+    async def ask_blocks() -> None:
+        view.blocks = await trio.to_thread.run_sync(block_servers, cluster, keys, seconds, abandon_on_cancel=True)
+
+    async def ask_all() -> None:
+        async with trio.open_nursery() as nursery:
+            if view.probe:
+                nursery.start_soon(run_probe, cluster, cluster.client(client), seconds, view.probe)
+            if cluster.replicates_contents:
+                nursery.start_soon(ask_blocks)
+                if client is not None:
+                    nursery.start_soon(_read_records, cluster, client, seconds, view.records, bool(view.probe))
+            await trio.to_thread.run_sync(ask_replicas, abandon_on_cancel=True)
+        await trio.to_thread.run_sync(_ask_again_if_slow, view, keys, seconds, abandon_on_cancel=True)
+        incarnations = view.status.incarnations()
+        proofs.remember(cluster, incarnations, suspects(view.status, ()))  # Replicas forget theirs when they restart.
+        view.proofs = proofs.recall(cluster, proofs._last_empty_of(view.status))
+        if client is not None and not what_is_missing(view.status):
+            # Accusations are never deleted, so those of a silent server may be from before a rebuild.
+            last_empty = proofs._last_empty_of(view.status, incarnations)
+            view.accusations = await accusations.collect(cluster, client, incarnations, seconds, last_empty)
+        if client is not None and cluster.client(client).may_act_for_root and (listings := view.snapshots()):
+            try:
+                with move_on_if_stalled(seconds):
+                    await _inspect_snapshots(view, client, listings)
+            except* QunfsError:  # A missing root directory or a resize causes this; both are reported anyway.
+                pass
+
+    try:
+        trio.run(ask_all)
+    except BaseExceptionGroup as group:
+        raise main_error(group) from None
+    view.rows, (view.mounts, killed) = view.status.rows(), mounts.running_and_abandoned(cluster)
+    view.killed_mounts = [(record, mounts.ending(Path(record.mountpoint))) for record in killed]
+    _inspect_disks(view)
+
+
+def _inspect_disks(view: ClusterView) -> None:
+    """Record in ``view`` which of this machine's replicas and block servers are down because of their disks."""
+    cluster = view.cluster
+    for server, row in enumerate(view.rows):
+        is_stopped = row["state"] == NOT_RUNNING
+        data, failure = cluster.data_directory(server), _last_failure(cluster, server) if is_stopped else None
+        if is_stopped or (row["pid"] and server in view.blocks and not view.blocks[server].is_up):
+            is_unused = failure is not None and failure.cause is _Cause.NO_DISK
+            for directory in disks.directories_of(cluster, server):
+                if why := disks.why_missing(cluster, directory, empty=is_unused):
+                    view.missing_disks.setdefault(server, why)
+        if failure and failure.cause in (_Cause.UNREADABLE, _Cause.NEWEST_LOST):
+            with suppress(OSError):  # The failure is outdated if the data has been changed since.
+                if all(path.stat().st_ctime <= failure.source.stat().st_mtime for path in (data, *data.iterdir())):
+                    view.unreadable[server] = failure.message
+                    view._only_lost_newest[server] = failure.cause is _Cause.NEWEST_LOST
+
+
+def _ask_again_if_slow(view: ClusterView, keys: TlsIdentity, seconds: float) -> None:
+    """Repeat a query that hardly any server has answered, if the other one shows that the link is slow.
+
+    A full link may drop the first packets of all connections, which then have no round trip to judge by.
+    """
+    cluster, of_replicas = view.cluster, view.status.round_trips_s
+    of_blocks = {server: one.round_trip_s for server, one in view.blocks.items() if one.round_trip_s}
+    replicas_s, blocks_s = (ROUND_TRIPS * usual_time(cluster.quorums, times) for times in (of_replicas, of_blocks))
+    if not replicas_s and blocks_s > seconds:
+        view.status = direct_queries.status_as(cluster, keys, range(cluster.n), blocks_s)
+    elif view.blocks and not blocks_s and replicas_s > seconds:
+        view.blocks = block_servers(cluster, keys, replicas_s)
+
+
+def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> dict[int, BlockServerStatus]:
+    """Ask each block server for its disk usage, its number of lost blocks, and its snapshots."""
+    verbs, question = messages.STATUS_VERBS, messages.pack_question()
+
+    def parse(server: int, payload: bytes) -> Any:
+        kind, status, body = messages.parse_reply_untrusted(payload)
+        if (kind, status) != (messages.QUESTION, messages.Status.OK):
+            raise MalformedMessage(f"the reply to a status query is {messages.Status(status).name}")
+        return messages.parse_answer_untrusted(verbs[len(calls.replies[server])], question, body)
+
+    def result(server: int) -> BlockServerStatus:
+        if len(calls.replies[server]) == len(verbs):
+            usage, condition, catalog = calls.replies[server]
+            return BlockServerStatus(True, None, usage, condition.losses, catalog, calls.round_trips_s[server])
+        return BlockServerStatus(False, calls.why.get(server))
+
+    calls = direct_queries.RequestBatch([bytes((messages.QUESTION, verb)) + question for verb in verbs], parse, seconds)
+    calls.run(cluster, keys, range(cluster.n), to_blocks=True)
+    return {server: result(server) for server in range(cluster.n)}
+
+
+async def _inspect_snapshots(view: ClusterView, client: str, listings: list[CatalogEntry]) -> None:
+    """Record in ``view`` whether the newest snapshot is crash-consistent, and whether the namespace was lost.
+
+    The namespace counts as lost if the replicas have never had a file, but a snapshot has some.
+    """
+    blocks, seal = BlockClient(view.cluster, client), ContentsCipher(view.cluster.contents_key(client))
+    blocks.fail_fast()
+
+    async def head_of(listing: CatalogEntry) -> SnapshotHeader | None:
+        with suppress(OSError):  # A scrub reports snapshots whose descriptor (head) block is lost.
+            return parse_head_untrusted(seal.open((await blocks.get([listing.name]))[0]))
+        return None
+
+    async with blocks.running():
+        newest = max((one for one in listings if one.at_ns < view.now * 1e9 + SKEW_NS), default=listings[-1])
+        if (head := await head_of(newest)) and not head.moment:
+            view.inconsistent_snapshot = newest
+        if what_is_missing(view.status):
+            return
+        async with open_client(view.cluster, client, REGISTRY, view=View.REPLICAS, follows=False) as core:
+            is_unused = await has_never_had_files(core)
+        for listing in reversed(listings) if is_unused else ():
+            if (head := await head_of(listing)) and not head.is_empty:
+                view.has_lost_namespace = True
+                return
+
+
+async def _read_records(cluster: Cluster, client: str, seconds: float, found: PublishedRecords, is_check: bool) -> None:
+    """Read into ``found`` the scrub, gc, upkeep and mount records that clients publish in registers on the replicas.
+
+    With ``is_check`` (for ``status --check``), skip the mounts, and create the record of each upkeep job that has none,
+    starting its first period.
+    """
+    unread = {one.name for one in cluster.clients if one.rights == "rw"}
+
+    async def read_mounts(name: str) -> None:
+        with move_on_if_stalled(seconds), suppress(QunfsError):
+            listed = await mount_heartbeats.mounts_of(registers, name)
+            found.mounts += [mount for mount in listed if not mount_heartbeats.is_here(cluster, mount)]
+            unread.remove(name)
+
+    async with open_registers(cluster, client=client) as registers, trio.open_nursery() as nursery:
+        for name in () if is_check else unread:
+            nursery.start_soon(read_mounts, name)
+        with move_on_if_stalled(seconds), suppress(QunfsError):
+            if scrub := await notices.read(registers, scrubbing.REGISTER, scrubbing.NOTICE, {"damaged_snapshots": 0}):
+                found.scrub = {**scrub, "suspects": mount_heartbeats.suspects_in(scrub, cluster.n)}
+            found._missing_cause = (await _missing_blocks.read(registers)).cause
+            found.gc = await notices.read(registers, garbage_collection.REGISTER, garbage_collection.NOTICE) or None
+            for job in jobs_on(cluster):
+                if (record := await job_records.read(registers, job)) and record.at:
+                    found.upkeep[job] = record
+            found.is_complete, found.is_scrub_unverified = scrub != {}, scrub == {}
+            for job in set(jobs_on(cluster)).difference(found.upkeep) if is_check else ():
+                await job_records.current(registers, job, client)
+            for job in () if is_check else (*JOBS, SNAPSHOT):
+                if progress := await job_progress.running(registers, job):
+                    found.running[job] = progress
+    found.has_all_mounts = not unread
+    found.mounts.sort(key=lambda mount: (mount["host"], mount["mountpoint"]))

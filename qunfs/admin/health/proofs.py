@@ -1,0 +1,106 @@
+"""This machine's memory of the servers that were proven to lie: a file for each, in the run directory.
+
+A proof holds until the server has been empty in a later incarnation, or until another server has taken its place.
+New keys and repairs of single objects do not end it.  See docs/internals/protocol.md, "Evidence".
+"""
+
+import json
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from qunfs.admin.health.replicas import PROOF_FIELDS, ClusterStatus, Suspect, as_suspect, identity_of
+from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
+from qunfs.client.driver.client import QuClient
+from qunfs.client.driver.timeouts import move_on_if_stalled
+from qunfs.cluster import Cluster
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.evidence import Finding
+
+_PUBLISH_S: Final = 3.0
+
+
+def recall(cluster: Cluster, incarnations: Sequence[int]) -> list[Suspect]:
+    """Return the proofs that still hold, given the incarnation in which each server was last empty.  Delete others."""
+    found = []
+    for server, incarnation in enumerate(incarnations):
+        with suppress(OSError, ValueError, TypeError, KeyError, OverflowError, RecursionError):
+            stored = json.loads(read_small(path := _path(cluster, server)))
+            proof = {name: kind(stored[name]) for name, kind in PROOF_FIELDS.items()}
+            if proof["incarnation"] < incarnation:
+                path.unlink()
+            elif proof["identity"] == identity_of(cluster, server):
+                found.append(proof | {"server": server, "proof": True})
+    return found
+
+
+def _last_empty_of(status: ClusterStatus, unknown: Sequence[int] | None = None) -> list[int]:
+    """Return the incarnation in which each server was last empty.  If it does not say, use ``unknown``, or else 0."""
+    found = list(unknown or [0] * status.cluster.n)
+    for server, incarnation in enumerate(status.incarnations()):
+        if server in status.replicas and (number := status.replicas[server]._empty_in(incarnation)) is not None:
+            found[server] = number
+    return found
+
+
+def remember(cluster: Cluster, incarnations: Sequence[int], suspects: Iterable[Suspect]) -> bool:
+    """Store the first proof against each server's latest incarnation, and return whether any was new.
+
+    A suspect that names no incarnation is about the one in ``incarnations``.  Write errors are ignored.
+    """
+    found = [{"incarnation": incarnations[one["server"]]} | one for one in suspects if one["proof"]]
+    new = {one["server"]: one for one in sorted(found, key=lambda one: one["incarnation"])}
+    for known in recall(cluster, [0] * cluster.n) if new else ():
+        if known["incarnation"] >= new.get(known["server"], known)["incarnation"]:
+            new.pop(known["server"], None)
+    for server, suspect in list(new.items()):
+        proof = suspect | {"identity": identity_of(cluster, server)}
+        try:
+            make_folder(cluster.run_directory)
+            with replacing(_path(cluster, server)) as draft, creating(draft, 0o644) as file:
+                file.write(json.dumps({name: kind(proof[name]) for name, kind in PROOF_FIELDS.items()}).encode())
+                give_to_owner(draft)
+        except OSError:
+            del new[server]
+    return bool(new)
+
+
+def note(core: QuClient, teller: str, findings: Iterable[Finding], with_macs: bool = False) -> bool:
+    """Remember a client's proofs, and return whether any was new.
+
+    Servers with different keys also dispute each other's MACs.  Give ``with_macs`` only if that was ruled out.
+    """
+    current = [one for one in core.still_valid(findings) if with_macs or not one.others]
+    suspects = [as_suspect(one) | {"told_by": teller, "incarnation": core._incarnation_of(one)} for one in current]
+    return remember(core.cluster, core.incarnations(), suspects)
+
+
+async def share(core: QuClient) -> bool:
+    """Publish this machine's proofs for the other machines.  Return False if that should be tried again."""
+    cluster, incarnations = core.cluster, core.incarnations()
+    if not (proofs := recall(cluster, [0] * cluster.n)) or core.principal.rights != "rw":
+        return True
+    from qunfs.admin.health import accusations  # It is slow to load, and most processes never need it.
+
+    is_done = False
+    try:
+        # Shield it, or a mount that ends just after it has found a proof would tell nobody.
+        with trio.CancelScope(shield=True), move_on_if_stalled(_PUBLISH_S):
+            await accusations.publish(cluster, core.principal.name, incarnations, proofs)
+            is_done = True
+    except* (QunfsError, OSError):
+        pass
+    return is_done
+
+
+async def keep(core: QuClient, teller: str, findings: Iterable[Finding]) -> None:
+    """Remember and publish the proofs of a client that is about to end, even if it is being cancelled."""
+    if note(core, teller, findings):
+        await share(core)
+
+
+def _path(cluster: Cluster, server: int) -> Path:
+    return cluster.run_directory / f"proof-{cluster.label(server)}.json"

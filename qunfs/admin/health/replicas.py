@@ -1,0 +1,419 @@
+"""The replicas' status replies, and the facts that follow from them.
+
+A replica may lie.  Its reports about others count only if enough replicas agree that one of them must be correct (b+1
+in a threshold system).
+"""
+
+import errno
+import os
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple
+
+from qunfs.base import _steps
+from qunfs.base._steps import Do, Step, Steps, note
+from qunfs.base.formatting import named
+from qunfs.cluster import Cluster, resize_gate
+from qunfs.cluster.history import link_of
+from qunfs.host.mounts import MountRecord
+from qunfs.host.processes import replica_pid
+from qunfs.maintenance.scan.replica_status import ReplicaStatus
+from qunfs.net import _causes
+from qunfs.net.reactor import TOO_MANY
+from qunfs.net.tls import UNKNOWN_CERTIFICATE
+from qunfs.objects.ids import part_of_files
+from qunfs.protocol.model.errors import LocalError, ahead_or_behind
+from qunfs.protocol.model.evidence import Finding, Ground, is_vouched_for, text_of
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.quorum import ThresholdQuorums, completing, is_between_correct, mask_of, servers_of
+
+Answers = Sequence[Mapping[str, Any] | None]
+"""Each replica's status reply, or None if it has not replied."""
+Row = dict[str, Any]
+
+NOT_RUNNING: Final = "not running"
+"""State of a local replica that has no process.  Any other replica that does not reply is "silent"."""
+REFUSED_S: Final = DEFAULT_LIMITS.client_time_window_ns / 1e9
+"""Clock skew beyond which a correct replica refuses a client's updates."""
+WORTH_TELLING_S: Final = 5.0
+"""Smallest clock skew that is reported.  Less could be just the delay of a busy machine's reply."""
+_SLOW_S: Final = 0.5
+"""Round trip above which a replica is shown as slow.  That is no fault."""
+STARTING: Final = "is starting, and waits until enough others have answered it"
+_CONNECTION_REFUSED: Final = os.strerror(errno.ECONNREFUSED)
+Suspect = dict[str, Any]
+PROOF_FIELDS: Final[dict[str, type]] = {
+    **dict.fromkeys(("server", "incarnation", "count", "first", "last"), int),
+    **dict.fromkeys(("identity", "evidence", "text", "told_by"), str),
+}
+"""The fields of a stored or published proof against a server."""
+_UNPROVEN_SUFFIX: Final = "; unless the reporter lies"
+_LATEST_NS: Final = 1 << 62
+_GROUNDS: Final = {ground.value: ground for ground in (Ground.WRONG_DATA, Ground.MALFORMED)}
+"""The kinds of misbehaviour that one replica can observe in another, by name."""
+
+CLOCK: Final = "clock"
+OTHER_RELEASE: Final = "another release"
+SEALED: Final = "sealed"
+CLOSED: Final = "not open yet"
+_OTHER: Final = "unreachable"
+_REFUSED: Final = "refused"
+_TIMED_OUT: Final = "time-out"
+_SIGNS: Final = {
+    SEALED: [resize_gate.SEALED],
+    CLOSED: [resize_gate.CLOSED],
+    TOO_MANY: [TOO_MANY],
+    _REFUSED: [_CONNECTION_REFUSED],
+    _TIMED_OUT: [_causes.NO_ANSWER, "timed out"],
+    "wrong certificate": [UNKNOWN_CERTIFICATE, _causes.OTHER_PEER, _causes.STRANGER],
+    "another cluster.toml": [
+        f"alert {name}" for name in ("unknown ca", "bad certificate", "certificate unknown", "decrypt error")
+    ],
+    OTHER_RELEASE: [_causes.OTHER_PROTOCOL],
+    "unknown host": [_causes.UNKNOWN_HOST],
+    "malformed reply": [_causes.MALFORMED],
+}
+"""Map from each cause of a failed connection to the phrases by which qunfs, the system or OpenSSL identify it."""
+_STEPS: Final[dict[str, Steps]] = {
+    SEALED: (note("a resize is switching to other servers, or has done so"),),
+    CLOSED: (note("it is a new server of a resize, and lacks the last cluster.toml"),),
+    TOO_MANY: (note("give some of this client's mounts another client, or use another --client"),),
+    _REFUSED: (note("nothing listens at that address; start the server there, or see its log"),),
+    _TIMED_OUT: (note("its host is down or overloaded, its process hangs, or a firewall drops packets"),),
+    "wrong certificate": (
+        note("fetch the newest cluster.toml", "it has new keys"),
+        note("else check what listens on its port"),
+    ),
+    "another cluster.toml": (note("bring it the newest file and run qunfs accept, unless this client was removed"),),
+    OTHER_RELEASE: (note("it, or this program, is too old for the cluster's protocol"), Step(Do.UPGRADE, "see:")),
+    "unknown host": (note("check the name in cluster.toml, and the name service"),),
+}
+REMEDIES: Final = {cause: _steps.text_of(steps) for cause, steps in _STEPS.items()}
+
+
+def cause_of(reason: str | None) -> str:
+    """Classify a connection error as a short cause.  None means that a reply is still pending: a timeout."""
+    if not reason:
+        return _TIMED_OUT
+    return next((cause for cause, signs in _SIGNS.items() if any(sign in reason for sign in signs)), _OTHER)
+
+
+def require_admitted(cluster: Cluster, why: Mapping[int, str]) -> None:
+    """Raise LocalError if more replicas than can lie refuse us for too many connections.  They may well be healthy."""
+    full = [server for server in sorted(why) if cause_of(why[server]) == TOO_MANY]
+    if cluster.quorums.exceeds_malevolent(mask_of(full)):
+        raise LocalError(f"{why[full[0]]}; {REMEDIES[TOO_MANY]}")
+
+
+class ClusterStatus:
+    """The status replies of all replicas.  ``why`` maps silent replicas to their connection errors, where known."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        answers: Answers,
+        why: Mapping[int, str] | None = None,
+        round_trips_s: Mapping[int, float] | None = None,
+    ) -> None:
+        self.cluster, self.why, self.round_trips_s = cluster, dict(why or {}), round_trips_s or {}
+        self.replicas = {
+            server: ReplicaStatus(reported) for server, reported in enumerate(answers) if reported is not None
+        }
+        ahead = {server: one.clock_ahead_s for server, one in self.replicas.items() if one.clock_ahead_s is not None}
+        ordered = sorted(ahead.values()) or [0.0]
+        self.clock_ahead_s = (ordered[len(ordered) // 2] + ordered[(len(ordered) - 1) // 2]) / 2
+        """Median number of seconds by which the replicas' clocks are ahead of this machine's."""
+        self.clocks_off_s = {server: seconds - self.clock_ahead_s for server, seconds in ahead.items()}
+        self.wrong_clocks = [server for server, off in self.clocks_off_s.items() if abs(off) > REFUSED_S]
+        """Replicas whose clocks are so far from the median that they refuse updates from clients with good clocks."""
+
+    def those(self, test: Callable[[ReplicaStatus], object]) -> list[int]:
+        """Return the indexes of the replicas whose status reply satisfies ``test``."""
+        return [server for server, one in self.replicas.items() if test(one)]
+
+    def is_believed(self, servers: Iterable[int]) -> bool:
+        """Return whether ``servers`` must include a correct one, because they cannot all be Byzantine."""
+        return self.cluster.quorums.exceeds_malevolent(mask_of(list(servers)))
+
+    def highest(self, claims: Mapping[int, int]) -> int:
+        """Return the highest number that at least one correct server must have claimed or exceeded, or else 0."""
+        server = completing(self.cluster.quorums.exceeds_malevolent, sorted(claims, key=lambda one: -claims[one]))
+        return 0 if server is None else claims[server]
+
+    def incarnations(self) -> list[int]:
+        """Return the latest incarnation of each server that at least one correct replica knows of, or else 0."""
+        return [
+            self.highest({teller: one.incarnation_of(server) for teller, one in self.replicas.items()})
+            for server in range(self.cluster.n)
+        ]
+
+    def has_run(self, server: int) -> bool:
+        """Return whether enough replicas remember an earlier start of a server that at least one of them is correct."""
+        return self.is_believed(set(self.those(lambda one: one.has_seen_start(server))) - {server})
+
+    def silent(self) -> list[int]:
+        """Return the replicas that have not answered."""
+        return [server for server in range(self.cluster.n) if server not in self.replicas]
+
+    def cause(self, server: int) -> str | None:
+        """Return why a replica takes no part in operations, or None if it replies and its clock is right."""
+        if server not in self.replicas:
+            return cause_of(self.why.get(server))
+        return CLOCK if server in self.wrong_clocks else None
+
+    def unreached(self, server: int) -> dict[int, str]:
+        """Return the servers that a replica cannot reach, each with a short cause in place of its untrusted text."""
+        reported = self.replicas[server].unreached if server in self.replicas else {}
+        return {
+            other: cause_of(reported[other]) for other in range(self.cluster.n) if other in reported and other != server
+        }
+
+    def rows(self) -> list[Row]:
+        """Return a row for each replica in ``status --json`` form.  This also looks up their local processes."""
+        rows = []
+        for server, address in enumerate(self.cluster.servers):
+            one, pid = self.replicas.get(server), replica_pid(self.cluster, server)
+            row = dict(one.values) if one else {}
+            if one and one.clock_ahead_s is not None:
+                row["clock_ahead_s"] = one.clock_ahead_s
+            row |= {"server": server, "address": f"{address.host}:{address.port}", "pid": pid}
+            if one is None and server in self.why:
+                row["reason"] = self.why[server]
+            row["round_trip_s"] = self.round_trips_s.get(server)
+            row["slow"] = self.round_trips_s.get(server, 0.0) > _SLOW_S
+            row["cause"] = self.cause(server)
+            row["unreached"] = [{"server": other, "cause": cause} for other, cause in self.unreached(server).items()]
+            is_absent = pid is None and _CONNECTION_REFUSED in self.why.get(server, _CONNECTION_REFUSED)
+            row["state"] = "running" if one else NOT_RUNNING if is_absent and self.cluster.is_here(server) else "silent"
+            if row["state"] == NOT_RUNNING and self.cluster.has_keys(server) and self.has_run(server):
+                with suppress(OSError):
+                    row |= {} if has_data(self.cluster, server) else {"lacks_data": "empty"}
+            rows.append(row)
+        return rows
+
+
+def has_data(loaded: Cluster, server: int) -> bool:
+    """Return whether a server of this machine has stored anything."""
+    return (loaded.data_directory(server) / "data.mdb").exists()
+
+
+def what_is_missing(status: ClusterStatus) -> str | None:
+    """Return a phrase that names the replicas that operations wait for, or None if a quorum is usable.
+
+    A replica is usable if it is ready and its clock is right.
+    """
+    quorums = status.cluster.quorums
+    usable = mask_of(status.those(lambda one: one.is_ready)) & ~mask_of(status.wrong_clocks)
+    if not (needed := quorums.lacking(usable)):
+        return None
+    waiting = f"for {needed} of the replicas {', '.join(map(str, quorums.helping(usable)))}"
+    if needed == 1 or isinstance(quorums, ThresholdQuorums):
+        return waiting
+    return f"{waiting}, such as {', '.join(map(str, quorums.completion(usable)))}"
+
+
+def beyond_rebuilding(status: ClusterStatus, empty: Iterable[int] = ()) -> list[int]:
+    """Return the replicas that lack their data, with ``empty``, if the rest are too few to rebuild them, or else []."""
+    lacking = sorted({*empty, *status.those(lambda one: one.lacks_data or one.is_rebuilding)})
+    rest = mask_of([server for server in range(status.cluster.n) if server not in lacking])
+    return lacking if status.cluster.quorums.lacking(rest) else []
+
+
+def progress(server: int, status: ReplicaStatus) -> str:
+    """Return a progress line for a replica that is starting or rebuilding."""
+    if status.lacks_data:
+        return f"server {server} lacks its data, and too few others have theirs to rebuild it: see qunfs status"
+    if status.is_starting:
+        return f"server {server} {STARTING}"
+    done, part, size = map(status.count, ("objects_learnt", "learnt_part", "synced_bytes"))
+    if part >= 1:
+        far = f"{done:,.0f} objects, {int(status.count('objects_unsettled')):,} with unfinished updates remaining"
+    # Estimate the total from the fraction of the range of object ids that the rebuild has covered.
+    elif done and (share := part_of_files(part * 2**64)):
+        digits = 0 if done / share < 10_000 else -3
+        far = f"{round(done, digits):,.0f} of about {round(done / share, digits):,.0f} objects"
+    else:
+        far = "it has just begun"
+    return f"server {server} is rebuilding: {far}" + (f", {size / 1e6:,.1f} MB" if size else "")
+
+
+def skewed_clocks(status: ClusterStatus) -> dict[int | None, str]:
+    """Return a description of each skewed clock, by replica.  The key None stands for this machine."""
+    usual, found = status.clock_ahead_s, dict[int | None, str]()
+    if abs(usual) > WORTH_TELLING_S:
+        refused = "; only mounts and NFS servers can make changes from here" if abs(usual) > REFUSED_S else ""
+        found[None] = f"this machine's clock is {ahead_or_behind(-usual)} those of the replicas{refused}"
+    for server, off in status.clocks_off_s.items():
+        if abs(off) > WORTH_TELLING_S:
+            refuses = "; it refuses updates, and counts as faulty" if server in status.wrong_clocks else ""
+            found[server] = f"replica {server}'s clock is {ahead_or_behind(off)} the others'{refuses}"
+    return found
+
+
+def clock_correction_s(status: ClusterStatus) -> float:
+    """Return the least change that puts this machine's clock between two correct replicas' clocks, or 0 if unknown."""
+    ahead = {server: one.clock_ahead_s for server, one in status.replicas.items() if one.clock_ahead_s is not None}
+    trusted = [one for one in (0.0, *ahead.values()) if is_between_correct(status.cluster.quorums, ahead, one)]
+    return min(trusted, key=abs, default=0.0)
+
+
+def clock_warnings(status: ClusterStatus) -> list[str]:
+    """Return the warnings about clocks that a starting mount or server prints."""
+    warnings = [f"{text}: set it" for text in skewed_clocks(status).values()]
+    wrong, silent = len(status.wrong_clocks), len(status.silent())
+    if wrong and status.cluster.quorums.lacking(mask_of(list(status.replicas)) & ~mask_of(status.wrong_clocks)):
+        warnings.append(
+            f"{wrong} with a wrong clock and {silent} that do not answer are {wrong + silent} faults, more than "
+            f"this cluster tolerates (t={status.cluster.t}): updates wait"
+        )
+    return warnings
+
+
+class BrokenLink(NamedTuple):
+    """A broken link between two replicas that both answer.  It is ``confirmed`` if both ends report it."""
+
+    server: int
+    cannot_reach: int
+    cause: str
+    confirmed: bool
+
+
+def broken_links(status: ClusterStatus) -> list[BrokenLink]:
+    """Return each broken link once per end that reports it.  Links to silent replicas are omitted as redundant."""
+    causes = {
+        (server, other): cause
+        for server in status.replicas
+        for other, cause in status.unreached(server).items()
+        if other in status.replicas
+    }
+    return [BrokenLink(one, other, cause, (other, one) in causes) for (one, other), cause in causes.items()]
+
+
+def protocol_of(status: ClusterStatus) -> int:
+    """Return the cluster's protocol number: that in the local cluster.toml, or a higher one that b+1 replicas use."""
+    return max(status.cluster.protocol, status.highest({at: one.protocol for at, one in status.replicas.items()}))
+
+
+def is_upgrading(status: ClusterStatus) -> bool:
+    """Return whether an upgrade is unfinished: some replica could or should use a later protocol than it does."""
+    return any(one.protocol < max(one.newest_protocol, protocol_of(status)) for one in status.replicas.values())
+
+
+@dataclass(frozen=True, slots=True)
+class OutdatedConfig:
+    """A machine, mount, replica or client with an outdated cluster.toml.  ``version`` is None if it is unknown."""
+
+    who: str
+    version: int | None
+    text: str
+
+
+def newest(status: ClusterStatus) -> int:
+    """Return the newest cluster.toml version that surely exists: this machine's, or one that b+1 replicas have."""
+    versions = {server: one.file_version for server, one in status.replicas.items() if one.file_version}
+    return max(status.cluster.version, status.highest(versions))
+
+
+def forked(status: ClusterStatus) -> list[int]:
+    """Return the replicas whose cluster.toml differs from the one with the same version number on this machine."""
+    known = {*status.cluster.history, link_of(status.cluster)}
+    versions = {version for version, _ in known}
+    return status.those(
+        lambda one: one.file_version in versions and one.file_hash and (one.file_version, one.file_hash) not in known
+    )
+
+
+def older_here(status: ClusterStatus, records: Sequence[MountRecord]) -> list[OutdatedConfig]:
+    """Return this machine and its mounts, if their cluster.toml is outdated.  Skip the mounts of removed clients."""
+    cluster, names = status.cluster, {client.name for client in status.cluster.clients}
+    users = [("this machine", cluster.version, f"{cluster.directory} has")]
+    users += [(one.mountpoint, one.file_version, f"{one.mountpoint} uses") for one in records if one.client in names]
+    return [OutdatedConfig(who, has, f"{text} version {has}") for who, has, text in users if has < newest(status)]
+
+
+def older(status: ClusterStatus, records: Sequence[MountRecord]) -> list[OutdatedConfig]:
+    """Return entries for the machine, mounts, replicas and clients whose cluster.toml is outdated or forked."""
+    latest, forks, found = newest(status), forked(status), older_here(status, records)
+    for server, one in status.replicas.items():
+        version = one.file_version
+        if server in forks:
+            text = f"replica {server} uses a fork of version {version}: first compare with qunfs client list"
+            found.append(OutdatedConfig(f"replica {server}", version, text))
+        elif version is not None and version < latest:
+            found.append(OutdatedConfig(f"replica {server}", version, f"replica {server} uses version {version}"))
+    for client, missed in cut_off(status):
+        text = (
+            f"client {client} does not reach {named('replica', servers_of(missed))}, as if its cluster.toml were older"
+        )
+        found.append(OutdatedConfig(f"client {client}", None, text))
+    return found
+
+
+def cut_off(status: ClusterStatus) -> Iterator[tuple[str, int]]:
+    """Yield the name of each connected client that does not reach some running replicas, and a bitmap of those."""
+    answering = mask_of(list(status.replicas))
+    for client in status.cluster.clients:
+        served = mask_of([server for server, one in status.replicas.items() if client.index in one.clients])
+        if answering & ~served and status.cluster.quorums.exceeds_malevolent(served):
+            yield client.name, answering & ~served
+
+
+def identity_of(cluster: Cluster, server: int) -> str:
+    """Return a text that tells a server from those that had its number before, or get it by replacement or resize."""
+    return f"{cluster.identity.hex()}/{cluster.label(server)}/{cluster.servers[server].replacement.hex()}"
+
+
+def as_suspect(finding: Finding) -> Suspect:
+    """Convert evidence of a server's misbehaviour to the dict that mounts publish, with times in epoch seconds."""
+    return {
+        "server": finding.server,
+        "evidence": finding.ground.value,
+        "proof": finding.proof,
+        "count": finding.times,
+        "first": finding.first_ns / 1e9,
+        "last": finding.last_ns / 1e9,
+        "text": finding.text,
+    }
+
+
+def of_blocks(finding: Finding) -> Finding:
+    """Reword evidence against a block server, so that it is not mistaken for evidence against the server's replica."""
+    return finding._replace(text=f"its block server: {finding.text}")
+
+
+def hearsay(told: Sequence[Suspect], teller: str) -> list[Suspect]:
+    """Mark a client's published accusations of servers as unproven, since that client may itself be Byzantine."""
+    return [{**one, "proof": False, "text": one["text"] + _UNPROVEN_SUFFIX, "told_by": teller} for one in told]
+
+
+def suspects(status: ClusterStatus, records: Sequence[MountRecord], others: Sequence[Suspect] = ()) -> list[Suspect]:
+    """Return the evidence against replicas, sorted by replica with proofs first.  This machine's mounts are trusted."""
+    found = [{**suspect, "told_by": record.mountpoint} for record in records for suspect in record.suspects]
+    found += [*_reported_by_replicas(status), *others]
+    return sorted(found, key=lambda suspect: (suspect["server"], not suspect["proof"]))
+
+
+def _reported_by_replicas(status: ClusterStatus) -> Iterator[Suspect]:
+    """Yield the replicas' accusations of each other, merged by accused server and kind of evidence."""
+    reports: dict[tuple[int, Ground], dict[int, tuple[int, int, int]]] = {}
+    # An incarnation's number is the time just after its start, in microseconds.  Earlier lies were about other data.
+    began_ns = {server: 1000 * number for server, number in enumerate(status.incarnations())}
+    for server, one in status.replicas.items():
+        if (empty_in := one._empty_in(began_ns[server] // 1000)) is not None:  # A repair keeps the other data.
+            began_ns[server] = 1000 * empty_in
+    for reporter, one in status.replicas.items():
+        for server, name, times, first, last in one.suspects:
+            if (
+                name in _GROUNDS
+                and times > 0
+                and 0 <= first <= last
+                and began_ns.get(server, _LATEST_NS) <= last < _LATEST_NS
+            ):
+                reports.setdefault((server, _GROUNDS[name]), {})[reporter] = (times, first, last)
+    for (server, ground), by_reporter in reports.items():
+        proof = is_vouched_for(status.cluster.quorums, server, by_reporter)
+        counts, firsts, lasts = zip(*by_reporter.values(), strict=True)
+        text = text_of(ground, max(counts), (), "") + ("" if proof else _UNPROVEN_SUFFIX)
+        finding = Finding(server, ground, proof, max(counts), min(firsts), max(lasts), text)
+        yield {**as_suspect(finding), "told_by": named("replica", sorted(by_reporter))}

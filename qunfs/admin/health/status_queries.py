@@ -1,0 +1,107 @@
+"""Query the replicas' status through a Q/U client."""
+
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, Final, TypeVar
+
+import trio
+
+from qunfs.admin.health.replicas import REFUSED_S, ClusterStatus, clock_correction_s, clock_warnings
+from qunfs.base.exception_groups import main_error
+from qunfs.client.driver.client import QuClient, open_client, use_time_of_replicas
+from qunfs.client.driver.wall_clock import WALL
+from qunfs.cluster import Cluster
+from qunfs.objects import REGISTRY
+from qunfs.protocol.client.lease_exemptions import View
+from qunfs.protocol.model.errors import LocalError
+
+ANSWER_SECONDS_MAX: Final = 3.0
+CLOCK_SECONDS_MAX: Final = 1.0
+_STATUS_SECONDS: Final = 2.0
+"""Timeout for a replica's status reply, in addition to the time for connecting."""
+
+T = TypeVar("T")
+
+
+def cluster_status(cluster: Cluster, client: str | None = None) -> ClusterStatus:
+    """Fetch the cluster's status through a new client.  Raises LocalError if that client's keys are not here."""
+    why: dict[int, str] = {}
+    return ClusterStatus(cluster, ask(cluster, client, why), why)
+
+
+async def status_through(core: QuClient, seconds: float = ANSWER_SECONDS_MAX) -> ClusterStatus:
+    """Fetch the status through a running client, without waiting for replicas that it has failed to reach."""
+    return ClusterStatus(core.cluster, await ask_all(core, seconds), core.why_unreached())
+
+
+def ask(loaded: Cluster, client: str | None, why: dict[int, str] | None = None) -> list[dict[str, Any] | None]:
+    """Return each replica's status reply, or None if there is none.  Store the known connection errors in ``why``."""
+
+    async def run(core: QuClient) -> list[dict[str, Any] | None]:
+        answers = await answers_of(core, range(loaded.n), _STATUS_SECONDS)
+        if why is not None:
+            why.clear()
+            why.update(core.why_unreached())
+        return answers
+
+    return with_client(loaded, client, run)
+
+
+async def ask_all(core: QuClient, seconds: float = ANSWER_SECONDS_MAX) -> list[dict[str, Any] | None]:
+    """Return each replica's status reply, or None.  Skip the replicas that the running client has failed to reach."""
+    return await answers_of(core, set(range(core.cluster.n)).difference(core.why_unreached()), seconds)
+
+
+async def answers_of(core: QuClient, servers: Iterable[int], seconds: float) -> list[dict[str, Any] | None]:
+    """Query ``servers`` concurrently, and return a list of status replies by index, with None for all others."""
+    answers: list[dict[str, Any] | None] = [None] * core.cluster.n
+
+    async def one(server: int) -> None:
+        answers[server] = await core.server_status(server, seconds)
+
+    async with trio.open_nursery() as nursery:
+        for server in servers:
+            nursery.start_soon(one, server)
+    return answers
+
+
+def with_client(loaded: Cluster, client: str | None, work: Callable[[QuClient], Awaitable[T]]) -> T:
+    """Run ``work`` with a new client, and return its result.  An exception group is unwrapped to its main error."""
+
+    async def run() -> T:
+        async with open_client(loaded, client, REGISTRY, view=View.REPLICAS, follows=False) as core:
+            return await work(core)
+
+    try:
+        return trio.run(run)
+    except BaseExceptionGroup as group:
+        raise main_error(group) from None
+
+
+async def ask_for_clocks(core: QuClient) -> list[str]:
+    """Return warnings about clock skew, based on the connected replicas that reply promptly."""
+    return clock_warnings(await _prompt_status(core))
+
+
+async def correct_clock(core: QuClient) -> list[str]:
+    """Like :func:`ask_for_clocks`, but also give this process the replicas' time if they would refuse its own.
+
+    The first update would do that too, but a contents folder records times even if there is no update.
+    """
+    status = await _prompt_status(core)
+    if abs(seconds := clock_correction_s(status)) > REFUSED_S:
+        use_time_of_replicas(WALL.now() + int(seconds * 1e9))
+    return clock_warnings(status)
+
+
+async def _prompt_status(core: QuClient) -> ClusterStatus:
+    """Fetch the status of the connected replicas that reply promptly."""
+    reached = set(range(core.cluster.n)).difference(core.unreached())
+    return ClusterStatus(core.cluster, await answers_of(core, reached, CLOCK_SECONDS_MAX))
+
+
+def clocks_of(loaded: Cluster) -> list[str]:
+    """Return warnings about clock skew through a new client, or an empty list if no client's keys are here."""
+    try:
+        return with_client(loaded, None, ask_for_clocks)
+    except LocalError:
+        return []

@@ -1,0 +1,97 @@
+"""The safety rule for commands that stop or wipe a server: at most t servers may be faulty, including that one.
+
+A lying server can report problems that it does not have, so each such command also has ``--force``.
+"""
+
+import shlex
+from collections.abc import Sequence
+from enum import Enum
+from typing import Final
+
+from qunfs.admin.health.codes import BLOCKS, CONFIG, METADATA, VOTES, Code, Impact, Problem
+from qunfs.admin.health.problems import problems
+from qunfs.admin.health.view import ClusterView
+from qunfs.protocol.model.errors import LocalError
+
+_STILL_SERVING: Final = (Code.SERVER_LIES, Code.DATA_DELETED, Code.DATA_DAMAGED)
+"""The problems of running servers that a rebuild cures, in the order in which such servers are rebuilt."""
+
+
+class Action(Enum):
+    """An operation on a server: its refusal text, what the other servers must be fit for, and ignored problems."""
+
+    STOP = "cannot stop now", VOTES | METADATA | BLOCKS
+    ROTATE = "cannot get other keys now", VOTES | METADATA | BLOCKS | CONFIG
+    REBUILD = "cannot start empty now", VOTES | METADATA | BLOCKS
+    REPLACE = "cannot be replaced now", VOTES | METADATA | BLOCKS | CONFIG
+    # A resize tolerates lying servers, and is a way to get rid of one.
+    RESIZE = "cannot be retired now", VOTES | METADATA | BLOCKS, Code.SERVER_LIES
+    # Wait for a newly started server.  Ignore its blocks, because only a client can restore them, and only afterwards.
+    JOIN = "is not ready", VOTES | METADATA
+
+    def __init__(self, refusal: str, needs: Impact, *ignored: Code) -> None:
+        self.refusal, self.needs, self.ignored = refusal, needs, ignored
+
+
+def faults(view: ClusterView, action: Action) -> list[Problem]:
+    """Return the problems that make a server count as faulty for an action."""
+    return [one for one in problems(view) if one.code.impact & action.needs and one.code not in action.ignored]
+
+
+def obstacles(view: ClusterView, action: Action, server: int | None = None) -> list[Problem]:
+    """Return the problems that forbid an action on a server, or on a healthy one if ``server`` is None.
+
+    If the cluster tolerates no fault (t = 0), operations stall in any case, so it is enough that nothing else is wrong.
+    A resize tolerates no other fault, because it retires all servers at once.
+    """
+    others = [one for one in faults(view, action) if server is None or one.server != server]
+    # Servers that all need a rebuild must not wait for each other, and those that still run can supply the first.
+    # Only that one may begin, or commands that run at the same time would all pass.
+    if action in (Action.REBUILD, Action.REPLACE) and server is not None and server == _first_to_rebuild(view):
+        others = [one for one in others if one.code not in _STILL_SERVING]
+    # A rebuild keeps the blocks, and a scrub cannot reach them until this replica runs.
+    if action is Action.REBUILD and server in view.unreadable:
+        others = [one for one in others if one.code is not Code.BLOCKS_LOST]
+    # A server that stays needs its links.  One that is replaced must not be able to prevent that by refusing its peers.
+    if action is Action.REPLACE:
+        others = [one for one in others if not _is_only_link_to(server, one)]
+    if action is Action.RESIZE or len({one.server for one in others} - {None}) >= view.cluster.t:
+        return others
+    return [one for one in others if one.server is None]
+
+
+def _is_only_link_to(server: int | None, problem: Problem) -> bool:
+    """Return whether a problem is a broken link to this server, and to no other."""
+    return problem.peers == (server,)
+
+
+def _first_to_rebuild(view: ClusterView) -> int | None:
+    """Return the faulty server whose data is of least use to the others.  One that is merely stopped is not meant."""
+    down = [row for row in view.rows if row["state"] != "running" and not row["pid"]]
+    gone = [row["server"] for row in down if row["state"] == "silent" or "lacks_data" in row]
+    found = problems(view)
+    serving = [one.server for code in _STILL_SERVING for one in found if one.code is code]
+    return next(iter([*view.unreadable, *gone, *view.status.those(lambda one: one.lacks_data), *serving]), None)
+
+
+def require(view: ClusterView, action: Action, server: int) -> None:
+    """Raise LocalError if anything forbids an action."""
+    if found := obstacles(view, action, server):
+        status = f"qunfs status {shlex.quote(str(view.cluster.directory))}"
+        raise LocalError(f"server {server} {action.refusal}: {describe(found)}. See: {status}; --force does it anyway")
+
+
+def faults_left(view: ClusterView) -> int:
+    """Return how many more server failures, including the loss of their disks, the cluster can tolerate."""
+    return max(0, view.cluster.t - len({one.server for one in faults(view, Action.REBUILD)}))
+
+
+def still_restarting(view: ClusterView, server: int) -> list[Problem]:
+    """Return the problems that show that a server has not finished restarting.  Ignore those that no restart cures."""
+    lasting = (Code.DISK_FULL, Code.DATA_DAMAGED, Code.CLOCK_WRONG, Code.SERVER_LIES)
+    return [one for one in faults(view, Action.JOIN) if one.server == server and one.code not in lasting]
+
+
+def describe(found: Sequence[Problem]) -> str:
+    """Join problems into one line."""
+    return "; ".join(map(str, found))

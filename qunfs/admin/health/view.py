@@ -1,0 +1,147 @@
+"""Everything that is known about a cluster at one moment, as plain values."""
+
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from typing import Any, NamedTuple
+
+from qunfs.admin.health.codes import Problem
+from qunfs.admin.health.replicas import ClusterStatus, Suspect
+from qunfs.base._steps import Remedy, Step, Steps, text_of, without_admin
+from qunfs.base.formatting import counted
+from qunfs.cluster import Client, Cluster
+from qunfs.host.mounts import MountRecord
+from qunfs.maintenance.snapshots.catalog import CatalogEntry, believed
+from qunfs.maintenance.upkeep.notices import Notice
+from qunfs.maintenance.upkeep.schedule import JobRecord
+from qunfs.net.blocks.messages import CatalogRow, Usage
+from qunfs.net.blocks.names import SEALED_BYTES_MAX
+
+
+@dataclass
+class BlockServerStatus:
+    """The status of a block server."""
+
+    is_up: bool
+    reason: str | None = None
+    usage: Usage | None = None
+    losses: int | None = None
+    catalog: list[CatalogRow] | None = None
+    round_trip_s: float | None = None
+
+    @property
+    def is_full(self) -> bool:
+        """True if the block server has no space for another block."""
+        return self.usage is not None and self.usage.free < SEALED_BYTES_MAX
+
+
+@dataclass
+class PublishedRecords:
+    """The scrub, gc, upkeep and mount records that clients publish on the replicas.  Only a client can read them."""
+
+    is_complete: bool = False
+    """True if the outcomes of scrubs and upkeep could be read and verified."""
+    scrub: Notice | None = None
+    is_scrub_unverified: bool = False
+    gc: Notice | None = None
+    upkeep: dict[str, JobRecord] = field(default_factory=dict)
+    mounts: list[Notice] = field(default_factory=list)
+    """The mounts of other machines."""
+    has_all_mounts: bool = False
+    running: dict[str, Notice] = field(default_factory=dict)
+    """The progress of each running job."""
+    _missing_cause: str = ""
+    """The cause in the record of missing blocks."""
+
+
+@dataclass
+class ProbeResult:
+    """The failures of a test read and write, and the servers that were proven to lie during it."""
+
+    failure: str | None = None
+    block_failures: dict[int, str] = field(default_factory=dict)
+    liars: set[int] = field(default_factory=set)
+    _key_failure: str | None = None
+
+
+class ResizeStage(StrEnum):
+    """The stage of a resize (a move to new servers), as a client sees it.  SEALED: the old servers refuse clients."""
+
+    COPYING = "copying"
+    SEALED = "sealed"
+    SWITCHED = "switched"
+    """The new servers admit clients, but this machine lacks the final cluster.toml, which lists only them."""
+    UNKNOWN = "unknown"
+
+
+class ResizeProgress(NamedTuple):
+    """The progress of a resize.  ``absent`` lists the new servers that cannot be reached."""
+
+    stage: ResizeStage
+    absent: list[int]
+
+
+@dataclass
+class ClusterView:
+    """The collected state of a cluster, from which its problems are derived."""
+
+    status: ClusterStatus
+    now: float
+    rows: list[dict[str, Any]] = field(default_factory=list)
+    """A row for each replica in ``status --json`` form, including its local process."""
+    blocks: dict[int, BlockServerStatus] = field(default_factory=dict)
+    mounts: list[MountRecord] = field(default_factory=list)
+    killed_mounts: list[tuple[MountRecord, str]] = field(default_factory=list)
+    """The killed mounts of this machine, each with the command that unmounts it."""
+    has_client_keys: bool = True
+    records: PublishedRecords = field(default_factory=PublishedRecords)
+    resize: ResizeProgress | None = None
+    probe: ProbeResult | None = None
+    inconsistent_snapshot: CatalogEntry | None = None
+    """The newest snapshot, if it is not crash-consistent."""
+    has_lost_namespace: bool = False
+    proofs: list[Suspect] = field(default_factory=list)
+    """The proofs against servers that this machine remembers."""
+    accusations: list[Suspect] = field(default_factory=list)
+    """The proofs that clients claim to have."""
+    client: Client | None = None
+    """The client that has asked."""
+    missing_disks: dict[int, Remedy] = field(default_factory=dict)
+    """The remedy for each of this machine's servers that lacks a disk."""
+    unreadable: dict[int, str] = field(default_factory=dict)
+    """The last message of each of this machine's replicas that has stopped because it cannot use its data."""
+    _only_lost_newest: dict[int, bool] = field(default_factory=dict)
+    """Whether each of those has recorded that it may only have lost its newest operations."""
+
+    @property
+    def cluster(self) -> Cluster:
+        """The cluster's configuration.  During a resize, it selects the old or new servers, whichever were queried."""
+        return self.status.cluster
+
+    def snapshots(self) -> list[CatalogEntry] | None:
+        """Return the snapshots, oldest first, or None if too few block servers have answered."""
+        catalogs = {server: one.catalog for server, one in self.blocks.items() if one.catalog is not None}
+        return believed(self.cluster.b, catalogs) if len(catalogs) >= self.cluster.n - self.cluster.t else None
+
+    def _may_accept_loss(self, server: int) -> bool:
+        """Return whether an unreadable replica would start with ``--accept-loss``."""
+        return self._only_lost_newest.get(server, False)
+
+    def _allowed(self, steps: Steps) -> Steps:
+        """Return the steps for the client that has asked: a confined one is not told to run an admin's commands."""
+        return without_admin(steps) if self.client and self.client.volume else steps
+
+    def _text(self, *steps: Step) -> str:
+        """Return the text of some advice for the client that has asked."""
+        return text_of(self._allowed(steps), self.cluster.directory)
+
+    def _with_remedy(self, one: Problem, steps: Steps, dump: str = "FILE") -> Problem:
+        """Return a problem with these steps and their text.  A step that names no server is for the problem's."""
+        steps = self._allowed(
+            tuple(step._replace(server=one.server) if step.server is None else step for step in steps)
+        )
+        return replace(one, remedy=text_of(steps, self.cluster.directory, dump), _steps=steps)
+
+
+def level_of(cluster: Cluster) -> str:
+    """Format how many lying (b) and faulty (t) servers a cluster tolerates, and its number of servers."""
+    return f"b={cluster.b}, t={cluster.t} ({counted(cluster.n, 'server')})"

@@ -1,0 +1,127 @@
+"""Install and load the source files of user-defined types, ``DIR/servers/I/types/NAME.py``.
+
+A replica executes these files when it starts.  They are among the server's private files, so only a user who could read
+its keys can give it code.  Neither cluster.toml nor a message can make it load a file.
+"""
+
+import os
+import stat
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from types import ModuleType
+
+from qunfs.api.own_types.execution import register
+from qunfs.api.own_types.object_type import ObjectType
+from qunfs.base.paths import creating, read_small, replacing, sync_directory
+from qunfs.cluster import Cluster
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import Registry
+
+
+def register_all(registry: Registry, cluster: Cluster, server: int) -> list[str]:
+    """Register the methods of the types installed for a server, and return the types' names.
+
+    Raise LocalError if a file cannot be used.
+    """
+    files = sorted(path for path in cluster.types_directory(server).iterdir() if path.suffix == ".py")
+    for file in files:
+        _require_private(cluster, file)
+        try:
+            methods = _load(file)._methods
+        except LocalError as error:
+            raise LocalError(f"{file}: {error}; fix or remove that file") from error
+        for method in methods.values():
+            register(registry, method)
+    return [file.stem for file in files]
+
+
+def _require_private(cluster: Cluster, file: Path) -> None:
+    """Raise LocalError if another user could have modified a type's file.
+
+    Without this check, root would run another user's code when it starts that user's cluster.
+    """
+    private = [file.parent.parent, file.parent, file]
+    for path in (cluster.directory, cluster.directory / "servers", *private):
+        status = path.stat()
+        if status.st_uid not in (0, os.geteuid()):
+            raise LocalError(f"{path} belongs to another user, so its types are not loaded: run as that user")
+        if path in private and status.st_mode & (stat.S_IWGRP | stat.S_IWOTH):
+            raise LocalError(f"others can write {path}, from which this replica loads code: run chmod go-w on it")
+
+
+def _load(file: Path) -> ObjectType:
+    """Execute a source file, and return the ObjectType that has the file's name.  Raise LocalError on failure."""
+    module = ModuleType(f"qunfs_type_{file.stem}")
+    module.__file__ = str(file)
+    sys.modules[module.__name__] = module  # Dataclasses look their module up here.
+    try:
+        exec(compile(read_small(file), file, "exec"), vars(module))  # noqa: S102 - installed by the operator to be run
+    except (Exception, SystemExit) as error:
+        raise LocalError(" ".join(f"{type(error).__name__}: {error}".split())) from error
+    for value in vars(module).values():
+        if isinstance(value, ObjectType) and value.name == file.stem:
+            return value
+    raise LocalError(f"it has no ObjectType({file.stem!r}) at its top level")
+
+
+def install(cluster: Cluster, servers: Sequence[int], running: Sequence[int], types: Sequence[ObjectType]) -> None:
+    """Copy the source files of ``types`` into the directories of ``servers``.
+
+    Raise LocalError, before anything is changed, if a file cannot be loaded or if a server in ``running`` lacks this
+    version of it.
+    """
+    if len({kind.name for kind in types}) < len(set(types)):
+        raise LocalError("two types have the same name: rename one")
+    missing = [(server, kind) for server in servers for kind in types if not _has(cluster, server, kind)]
+    for server, kind in missing:
+        if server in running:
+            raise LocalError(f"server {server} runs without this version of type {kind.name}: stop the cluster first")
+        if cluster.server_directory(server).stat().st_uid != os.geteuid():
+            raise LocalError(f"{cluster.server_directory(server)} belongs to another user: install types as that user")
+    for kind in dict.fromkeys(kind for _, kind in missing):
+        _check_loadable(kind)
+    for server, kind in missing:
+        _write(_file_of(cluster, server, kind), kind._source)
+
+
+def _file_of(cluster: Cluster, server: int, kind: ObjectType) -> Path:
+    return cluster.types_directory(server) / f"{kind.name}.py"
+
+
+def _has(cluster: Cluster, server: int, kind: ObjectType) -> bool:
+    file = _file_of(cluster, server, kind)
+    return file.exists() and read_small(file) == kind._source
+
+
+def _check_loadable(kind: ObjectType) -> None:
+    """Check in a subprocess that a type's file loads as in a replica, without the modules next to the original."""
+    with tempfile.TemporaryDirectory() as folder:
+        file = Path(folder, f"{kind.name}.py")
+        file.write_bytes(kind._source)
+        command = [sys.executable, "-m", __name__, str(file)]
+        done = subprocess.run(  # noqa: S603 - runs only this module
+            command, stdin=subprocess.DEVNULL, capture_output=True, errors="replace", cwd="/", check=False
+        )
+    if done.returncode != 0:
+        why = done.stderr.strip().rpartition("\n")[2]
+        raise LocalError(
+            f"replicas cannot load {kind._file}: {why}; it may import only packages that are installed with qunfs"
+        )
+
+
+def _write(file: Path, source: bytes) -> None:
+    file.parent.mkdir(mode=0o700, exist_ok=True)
+    with replacing(file, os.urandom(4).hex()) as draft, creating(draft) as opened:
+        opened.write(source)
+    sync_directory(file.parent)
+    sync_directory(file.parent.parent)
+
+
+if __name__ == "__main__":
+    try:
+        _load(Path(sys.argv[1]))
+    except LocalError as refusal:
+        sys.exit(str(refusal))

@@ -1,0 +1,170 @@
+"""Plaintext access to blocks: encrypt them on the way to the servers, and decrypt and cache them on return."""
+
+import contextlib
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Final, Protocol
+
+import trio
+
+from qunfs.base.bounded_dict import remember
+from qunfs.client.blocks import deltas
+from qunfs.client.blocks.cache import BlockCache
+from qunfs.client.blocks.encryption import ContentsCipher
+from qunfs.net.blocks.names import HOLE, name_of
+from qunfs.protocol.model.errors import QunfsError
+
+_SHARED_FETCH_WAIT_S: Final = 1.0
+"""How long a task waits for another task's fetch.  It then asks for the block itself, so that it can be aborted.
+
+The dispatcher lets both requests share one transfer.
+"""
+_FETCHING_MAX: Final = 64
+"""Number of blocks in flight at which prefetching stops, because they would evict each other from the cache."""
+_STACKS_MAX: Final = 32
+"""Maximum number of parsed stacks of delta blocks (deltas.py) that are cached."""
+_ZEROS: Final = bytes(4096)
+
+
+class BlockStorage(Protocol):
+    """Storage for encrypted blocks.  Both methods wait while too few servers reply, and raise OSError on failure."""
+
+    async def put(self, blocks: Mapping[bytes, bytes], /) -> None:
+        """Store blocks, and return once t+b+1 servers have each on disk."""
+
+    async def get(self, names: Sequence[bytes], /) -> Sequence[bytes | memoryview]:
+        """Fetch blocks and verify them against their names."""
+
+
+class SpaceReporter(Protocol):
+    """A source of information about the free space on the block servers."""
+
+    def space(self) -> float:
+        """Return how many bytes can still be stored."""
+
+    def lack_of_space(self) -> OSError:
+        """Return the error for a write that does not fit."""
+
+    async def ask_for_space(self) -> None:
+        """Request fresh free-space reports from the block servers."""
+
+
+class EncryptedStore:
+    """A client's decrypted, cached view of the block servers.  Blocks are returned without trailing zeros."""
+
+    def __init__(
+        self,
+        servers: BlockStorage,
+        seal: ContentsCipher,
+        cache: BlockCache | None = None,
+        for_shortening: BlockStorage | None = None,
+        unstored: Callable[[bytes], bytes | None] | None = None,
+    ) -> None:
+        """Wrap ``servers``.  ``for_shortening`` stores the blocks of truncations, which may use more reserved space."""
+        self.servers: Final = servers
+        self.for_shortening: Final = for_shortening or servers
+        self.seal: Final = seal
+        self.cache: Final = BlockCache() if cache is None else cache
+        self.unstored = unstored or (lambda _: None)
+        """Function that returns an encrypted block which has not yet reached the servers, or None."""
+        self._fetching: dict[bytes, tuple[trio.Event, float]] = {}
+        """Map from each block being fetched to its batch's completion event and how long other tasks wait for it."""
+        self._stacks: OrderedDict[bytes, deltas.DeltaStack] = OrderedDict()
+
+    async def get(self, name: bytes) -> bytes:
+        """Return a decrypted block from the cache or the servers.  Raise OSError on failure."""
+        if name == HOLE:
+            return b""
+        if name in self._fetching:
+            done, patience_s = self._fetching[name]
+            with trio.move_on_after(patience_s):
+                await done.wait()
+        plain = self.cache.get(name)
+        return (await self._fetch([name]))[0] if plain is None else plain
+
+    async def part(self, name: bytes, start: int, end: int) -> bytes:
+        """Return a byte range of a decrypted block.  Raise OSError on failure."""
+        part = self.cache.part(name, start, end)
+        return (await self.get(name))[start:end] if part is None else part
+
+    async def stack(self, name: bytes) -> deltas.DeltaStack:
+        """Return the stack of delta blocks whose newest block is ``name``.  Raise OSError on failure."""
+        stack = self._stacks.get(name)
+        if stack is None:
+            top = await self.get(name)
+            earlier = deltas.parse(top).earlier
+            if wanted := self._not_cached_or_fetching(earlier):
+                await self._fetch(wanted)
+            stack = deltas.stack_of([*earlier, name], [*[await self.get(one) for one in earlier], top])
+        remember(self._stacks, name, stack, _STACKS_MAX)
+        return stack
+
+    async def prefetch(self, names: Iterable[bytes], patience_s: float = _SHARED_FETCH_WAIT_S) -> None:
+        """Fetch blocks into the cache, all at once, and ignore errors.
+
+        A task that needs one of them meanwhile waits ``patience_s`` for the batch, and then fetches its own block.
+        """
+        wanted = self._not_cached_or_fetching(names)
+        if wanted and len(self._fetching) < _FETCHING_MAX:
+            with contextlib.suppress(OSError, QunfsError):
+                await self._fetch(wanted, patience_s)
+
+    def _not_cached_or_fetching(self, names: Iterable[bytes]) -> list[bytes]:
+        return [n for n in dict.fromkeys(names) if n != HOLE and n not in self._fetching and n not in self.cache]
+
+    async def _fetch(self, names: list[bytes], patience_s: float = _SHARED_FETCH_WAIT_S) -> list[bytes]:
+        done = trio.Event()
+        self._fetching.update(dict.fromkeys(names, (done, patience_s)))
+        try:
+            here = [self.unstored(name) for name in names]
+            fetched = iter(await self.servers.get([n for n, sealed in zip(names, here, strict=True) if not sealed]))
+            blocks = [self.seal.open(sealed or next(fetched)) for sealed in here]
+            for name, plain in zip(names, blocks, strict=True):
+                self.cache.add(name, plain)
+            return blocks
+        finally:
+            for name in names:
+                self._fetching.pop(name, None)
+            done.set()
+
+
+class BlockBatch:
+    """A set of new blocks that are sent to the servers together.
+
+    Even blocks that were stored before are sent, because only a new PUT protects them from garbage collection.
+    """
+
+    def __init__(self, vault: EncryptedStore, volume: int = 0) -> None:
+        self.vault: Final = vault
+        self._volume = volume
+        self.sealed: Final[dict[bytes, bytes]] = {}
+
+    def add(self, plain: bytes, *, cached: bool = True) -> bytes:
+        """Encrypt a block, add it to the batch and return its name.  A block of zeros yields ``HOLE``."""
+        plain = without_zeros(plain)
+        if not plain:
+            return HOLE
+        sealed = self.vault.seal.seal(plain, self._volume)
+        name = name_of(sealed)
+        self.sealed[name] = sealed
+        if cached:
+            self.vault.cache.add(name, plain)
+        return name
+
+    async def get(self, name: bytes) -> bytes:
+        """Return a decrypted block from this batch, or else from the cache or the servers."""
+        sealed = self.sealed.get(name)
+        return await self.vault.get(name) if sealed is None else self.vault.seal.open(sealed)
+
+    async def store(self, *, shortens: bool = False) -> None:
+        """Send the batch, and return once enough servers have every block on disk.  Raise OSError on failure."""
+        if self.sealed:
+            await (self.vault.for_shortening if shortens else self.vault.servers).put(self.sealed)
+
+
+def without_zeros(plain: bytes) -> bytes:
+    """Return a block without its trailing zeros, which are never stored."""
+    end = len(plain)
+    while plain.endswith(_ZEROS, 0, end):  # Skip whole pages first, because rstrip() checks one byte at a time.
+        end -= len(_ZEROS)
+    return plain[:end].rstrip(b"\0")

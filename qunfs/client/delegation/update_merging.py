@@ -1,0 +1,122 @@
+"""Merge a queued SETATTR into the preceding CREATE or SETATTR of its file (delegations.md, "Write-back").
+
+The merged update is used only if running the replicas' own method on it gives the same attributes, including ctime.  So
+none of that method's rules is duplicated here.
+"""
+
+from typing import Final
+
+import msgpack
+
+from qunfs.client.delegation.conflicts import with_packed_argument
+from qunfs.client.delegation.object_copies import Copies
+from qunfs.client.delegation.write_back_queue import Entry
+from qunfs.objects.attributes import Changes, parse_changes
+from qunfs.objects.ids import type_of
+from qunfs.objects.naming import CREATE
+from qunfs.objects.state import ATTRIBUTES_ROW, DIRECTORY_ROW, Attributes, unpack_attributes
+from qunfs.protocol.client.update import AHEAD_MAX_NS
+from qunfs.protocol.model.operation import TYPE_KEY, Operation, Registry
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import protocol_of
+from qunfs.protocol.replica.execution import run_method
+from qunfs.protocol.store.interface import NO_ROWS, Overlay
+
+_unpack: Final = msgpack.unpackb
+
+
+def folded(first: Entry, second: Entry, registry: Registry, copies: Copies, after: bytes, wall_ns: int) -> Entry | None:
+    """Return one entry with the effect of both, or None if they cannot be merged.
+
+    ``second`` is a SETATTR, and ``after`` is the attribute row that it produced.
+    """
+    one, other, end = first.member, second.member, unpack_attributes(after)
+    if first.before is None or not _are_alike(first, second) or _is_in_future(end.ctime, wall_ns):
+        return None
+    rows: dict[bytes, bytes | None] = {ATTRIBUTES_ROW: first.before, TYPE_KEY: type_of(one.home).encode()}
+    views = {other.home: Overlay(NO_ROWS, b"", {}), one.home: Overlay(NO_ROWS, b"", rows)}
+    if one.method == CREATE:
+        if other.home not in first.fresh or not copies.has(one.home):
+            return None
+        rows[DIRECTORY_ROW] = copies.row(one.home, DIRECTORY_ROW)
+        entry: Entry | None = _as_create(first, other, end)
+    else:
+        entry = _as_setattr(first, other, unpack_attributes(first.before), end)
+    method = registry.find(one.method, one.version)
+    if entry is None or method is None:
+        return None
+    run = run_method(method, entry.member, views)
+    if not run.effective or views[other.home].get(ATTRIBUTES_ROW) != after:
+        return None
+    entry.answer, entry.before, entry.guard = run.answer, first.before, first.guard
+    return entry
+
+
+def _as_create(first: Entry, other: Operation, end: Attributes) -> Entry:
+    """Merge a SETATTR into a CREATE.  The CREATE keeps its time, since that also sets the directory's times."""
+    where, name, obj, changes, _ = _unpack(first.member.argument, use_list=False)
+    early, late = parse_changes(changes), _changes_of(other)
+    uid = None if early.uid is None and late.uid is None else end.uid
+    gid = None if early.gid is None and late.gid is None else end.gid
+    # The replicas need the umask in the mode's upper half if the directory's default ACL has changed meanwhile.
+    mode = early.mode if late.mode is None and (early.mode or 0) > 0xFFFF else end.mode
+    changes = (mode, uid, gid, end.size, end.atime, end.mtime, False, end.store or None, None)
+    member = with_packed_argument(first.member, pack((where, name, obj, changes, end.ctime - first.member.client_time)))
+    return Entry(member, first.fresh, b"", first.since, first.load)
+
+
+def _as_setattr(first: Entry, other: Operation, seen: Attributes, end: Attributes) -> Entry | None:
+    """Merge two attribute updates of the same file, or return None if they must stay separate."""
+    if first.member.home != other.home:
+        return None
+    early, late = _changes_of(first.member), _changes_of(other)
+    if (early.writes or late.writes) and not (_may_go_with_writes(early) and _may_go_with_writes(late)):
+        return None
+    member = with_packed_argument(other, pack((_joined(early, late, end), None)), time=end.ctime)
+    entry = Entry(member, first.fresh, b"", first.since, first.load)
+    entry.mtime = seen.mtime if early.wrote or late.wrote else None
+    return entry
+
+
+def _are_alike(first: Entry, second: Entry) -> bool:
+    one, other = first.member, second.member
+    if protocol_of(one.version) != protocol_of(other.version):
+        return False
+    return one.credentials == other.credentials and one.lease == other.lease and first.guard == second.guard
+
+
+def _is_in_future(ctime: int, wall_ns: int) -> bool:
+    """Return whether a ctime is ahead of this client's clock, because another client's clock set it.
+
+    One update advances a ctime only by one step or to this client's time, so it cannot replace two.
+    """
+    return ctime > wall_ns + AHEAD_MAX_NS
+
+
+def _changes_of(member: Operation) -> Changes:
+    return parse_changes(_unpack(member.argument, use_list=False)[0])
+
+
+def _may_go_with_writes(changes: Changes) -> bool:
+    """Return whether these attribute changes may be merged with an update that records writes to the file.
+
+    If another client has changed the file meanwhile, the size and times of the writes are still applied, but a
+    truncation or an explicit atime must be dropped.
+    """
+    return changes.wrote or not (changes.writes or changes.atime is not None)
+
+
+def _joined(early: Changes, late: Changes, end: Attributes) -> tuple[object, ...]:
+    """Return the changes that set every attribute that either update set, each to its final value."""
+    wrote, commit = early.wrote or late.wrote, late if late.wrote else early
+    return (
+        None if early.mode is None and late.mode is None else end.mode,
+        None if early.uid is None and late.uid is None else end.uid,
+        None if early.gid is None and late.gid is None else end.gid,
+        None if early.size is None and late.size is None else end.size,
+        None if early.atime is None and late.atime is None else end.atime,
+        None if early.mtime is None and late.mtime is None and not wrote else end.mtime,
+        wrote,
+        commit.store,
+        commit.generation,
+    )

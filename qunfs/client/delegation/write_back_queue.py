@@ -1,0 +1,375 @@
+"""The write-back queue of acknowledged but unsent updates, and the journal from which the next mount resends them.
+
+Updates are sent in order, one CHAIN (a batch that stops at its first failure) at a time.  Each chain's session and
+sequence number are journalled before it is sent.  So a mount that replays the journal resends the same chain, and it
+still takes effect only once.
+"""
+
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final, NamedTuple, Protocol
+
+import msgpack
+
+from qunfs.client.delegation.commit_timestamps import NEVER, stamped
+from qunfs.client.delegation.conflicts import with_stake
+from qunfs.objects.revocations import unless_revoked
+from qunfs.protocol.client.update_batching import Group
+from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
+from qunfs.protocol.model.operation import CHAIN, Call, Operation, parse_operation_untrusted
+from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import OLDEST, is_outdated
+
+_UPDATE: Final = 0
+_SENDING: Final = 1
+_DONE: Final = 2
+_FOLDED: Final = 3
+"""Journal record type of two updates merged into one, which replaces the last queued entry for its file."""
+_BARRED: Final = 6
+_COMMIT: Final = 7
+"""Journal record type of a commit of a file's contents, together with its new blocks."""
+_REPEATED: Final = 8
+"""Journal record type of an append that is redone after losing a race.  It replaces the first queued entry."""
+_JOURNAL_BYTES: Final = 1024 * 1024
+"""Bytes appended, beyond an allowance for queued blocks, after which the journal is compacted."""
+
+
+class Journal(Protocol):
+    """A log of records that survives the process.  Both methods are atomic, and return whether they succeeded."""
+
+    def append(self, record: bytes) -> bool:
+        """Append a record."""
+
+    def rewrite(self, records: Sequence[bytes]) -> bool:
+        """Replace all records with ``records``."""
+
+
+class _ChainInFlight(NamedTuple):
+    """The batch of queued updates (the chain) that is being sent, and so may have taken effect.
+
+    ``home`` is the object that holds its duplicate-request cache, and ``since`` is its start time.  If either is 0, it
+    is taken from the first update.  Journal formats 1 and 2 have no ``home``.
+    """
+
+    session: bytes
+    sequence: int
+    length: int
+    home: int = 0
+    since: int = 0
+
+
+class Entry:
+    """An update in the write-back queue.  ``answer`` is what its caller was given, or empty if that is unknown."""
+
+    __slots__ = (
+        "answer",
+        "appended",
+        "before",
+        "blocks",
+        "fresh",
+        "guard",
+        "is_barred",
+        "is_held",
+        "is_overtaken",
+        "load",
+        "member",
+        "mtime",
+        "since",
+    )
+
+    def __init__(self, member: Operation, fresh: frozenset[int], answer: bytes, since: float, load: int = 0) -> None:
+        self.member, self.fresh, self.answer, self.since = member, fresh, answer, since
+        self.load = load
+        """Estimated number of batches (chains) that this entry adds: 1 if it probably starts a new one, else 0."""
+        self.before: bytes | None = None
+        """For a SETATTR or CREATE that this mount queued, the earlier attributes of the file or parent directory."""
+        self.guard = b""
+        """The lock claims under which the update was made, packed.  It must not run if they have been revoked."""
+        self.is_barred = False
+        """True if the entry is to be dropped, instead of sent, when it reaches the front of the queue."""
+        self.mtime: int | None = None
+        """For an update that reports writes to a file, the file's mtime before the update."""
+        self.blocks: dict[bytes, bytes] | None = None
+        """For a commit of a file's contents, its new encrypted blocks by name."""
+        self.is_held = False
+        """True while the entry must not be sent, because the block servers do not have its blocks yet."""
+        self.appended = b""
+        """For a commit that only appends, the appended bytes, encrypted."""
+        self.is_overtaken = False
+        """True while an append that lost a race waits to be redone at the file's current end."""
+
+    @property
+    def sent(self) -> Operation:
+        """The operation as it is sent to the replicas, with the condition that its locks have not been revoked."""
+        return unless_revoked(self.guard, self.member)
+
+    def carry(self, blocks: dict[bytes, bytes], appended: bytes) -> None:
+        """Attach the new blocks to a commit of file contents, and hold the commit until block servers have them."""
+        self.appended = appended
+        self.member, self.blocks, self.is_held = stamped(self.member, NEVER), blocks, True
+
+    def block_bytes(self) -> int:
+        return 0 if self.blocks is None else len(self.appended) + sum([len(block) for block in self.blocks.values()])
+
+
+class Backlog:
+    """The write-back queue.  Entries are numbered from 1; ``added`` have been queued, and ``done`` have left."""
+
+    def __init__(self, journal: Journal | None = None, records: Sequence[bytes] = ()) -> None:
+        """Create the queue by replaying ``records``, which the journal held when it was opened."""
+        self._journal = journal
+        self.entries: Final[deque[Entry]] = deque()
+        self.added = self.done = 0
+        self.load = 0
+        """Estimated number of batches (chains) needed to send the entries that this mount has queued."""
+        self._tail = Group()
+        """The last of those estimated batches, which new entries join while they fit."""
+        self.carried = 0
+        """Total size in bytes of the queued blocks."""
+        self.last_of: Final[dict[int, int]] = {}
+        """Map from object to the number of its last entry that is still queued."""
+        self._sending: _ChainInFlight | None = None
+        self._sequence = 0
+        self._written = 0
+        self._is_outdated = True
+        """True if the journal must be rewritten before another record is appended."""
+        for record in records:
+            self._replay(record)
+
+    def _replay(self, record: bytes) -> None:
+        fields = msgpack.unpackb(record)
+        if fields[0] == _UPDATE or fields[0] == _COMMIT:
+            self._enter(_entry_of(fields))
+        elif fields[0] == _SENDING:
+            self._sending = _ChainInFlight(*fields[1:])
+        elif fields[0] == _FOLDED:
+            self._replace_last(_entry_of(msgpack.unpackb(fields[1])))
+        elif fields[0] == _REPEATED:
+            self._replace_first(_entry_of(msgpack.unpackb(fields[1])))
+        elif fields[0] == _BARRED:
+            self._bar(fields[1])
+        else:
+            self._leave(fields[1], _parsed(fields[2]) if fields[2] else None)
+
+    def add(self, entry: Entry, n: int) -> bool:
+        """Journal and queue an update for a cluster of ``n`` servers.  Return False if the journal write fails."""
+        if not self._record(_record_of(entry)):
+            return False
+        last, member = self.last_unsent(), entry.sent
+        if last is None or not (_can_share_chain(last.member, member, n) and self._tail.add(member, entry.fresh)):
+            self._tail, entry.load = Group(), 1
+            self._tail.add(member, entry.fresh)
+        self._enter(entry)
+        return True
+
+    def last_unsent(self, obj: int = 0) -> Entry | None:
+        """Return the last entry, or the last one for ``obj``, or None if it is missing or may have been sent."""
+        place = (self.last_of.get(obj, 0) if obj else self.added) - self.done - 1
+        return self.entries[place] if place >= (0 if self._sending is None else self._sending.length) else None
+
+    def fold(self, entry: Entry) -> bool:
+        """Replace a file's last entry with a merged update of the same objects.  Return False if journalling fails."""
+        if not self._record(pack((_FOLDED, _record_of(entry)))):
+            return False
+        self._replace_last(entry)
+        return True
+
+    def _replace_last(self, entry: Entry) -> None:
+        """Replace the last entry for the entry's file.
+
+        For a CREATE the directory may have later entries, but the file has none, so the lowest number is the right one.
+        """
+        self.entries[min([self.last_of[obj] for obj in entry.member.objects]) - self.done - 1] = entry
+
+    def repeat(self, commit: Operation, blocks: dict[bytes, bytes]) -> None:
+        """Replace the first entry, an append that the replicas refused, with a new commit of the same bytes."""
+        entry = Entry(commit, frozenset(), b"", 0.0)
+        entry.carry(blocks, self.entries[0].appended)
+        # If this write fails, the journal is rewritten before the next chain is sent.
+        self._record(pack((_REPEATED, _record_of(entry))))
+        self._replace_first(entry)
+
+    def _replace_first(self, entry: Entry) -> None:
+        self.carried += entry.block_bytes() - self.entries[0].block_bytes()
+        entry.load, self.entries[0] = self.entries[0].load, entry
+
+    def _enter(self, entry: Entry) -> None:
+        self.entries.append(entry)
+        self.added += 1
+        self.load += entry.load
+        self.carried += entry.block_bytes()
+        for obj in entry.member.objects:
+            self.last_of[obj] = self.added
+
+    def is_held(self) -> bool:
+        """Return whether the next batch of updates must wait until block servers have stored its blocks."""
+        if self._sending is None:
+            return self.entries[0].is_held
+        return True in [self.entries[place].is_held for place in range(self._sending.length)]
+
+    def chain(self, session: bytes, n: int) -> Call | None:
+        """Return the next batch of queued updates (a chain), or the same batch again if it is unfinished.
+
+        ``n`` is the number of servers.  Return None if the journal can neither record the batch nor be emptied.
+        """
+        if self._sending is not None:
+            return self._same_chain(self._sending)
+        group, first = Group(), self.entries[0].member
+        for entry in self.entries:
+            if (
+                entry.is_barred
+                or entry.is_held
+                or not (_can_share_chain(first, entry.member, n) and group.add(entry.sent, entry.fresh))
+            ):
+                break
+        self._sequence += 1
+        sending = _ChainInFlight(
+            session, self._sequence, len(group.members), home_of_chains(first.lease, first.home, n)
+        )
+        if not self._record(pack((_SENDING, *sending))) and not self._do_without_journal():
+            return None
+        self._sending = sending
+        return _call_of(group, sending, True)
+
+    def _same_chain(self, sending: _ChainInFlight) -> Call:
+        group = Group()
+        for place in range(sending.length):
+            group.add(self.entries[place].sent, self.entries[place].fresh)
+        return _call_of(group, sending, False)
+
+    def backdate(self, since: int) -> None:
+        """Lower the start time (``since``) of the batch being sent, if that can be journalled.
+
+        Replicas refuse times in the future.
+        """
+        if self._sending is not None and self._record(pack((_SENDING, *self._sending[:-1], since))):
+            self._sending = self._sending._replace(since=since)
+
+    def _do_without_journal(self) -> bool:
+        """Empty the journal, and return whether that worked.
+
+        On a full disk, an empty journal is better than one whose replay would run updates twice.
+        """
+        return self._journal is not None and self._journal.rewrite([])
+
+    def is_barred(self) -> bool:
+        """Return whether the first queued update is to be dropped now, because it depends on one that was lost."""
+        return self._sending is None and bool(self.entries) and self.entries[0].is_barred
+
+    def bar(self, places: list[int]) -> None:
+        """Mark the entries at ``places`` to be dropped instead of sent, and journal that for the next mount."""
+        if places:
+            self._record(pack((_BARRED, places)))
+            self._bar(places)
+
+    def _bar(self, places: list[int]) -> None:
+        for place in places:
+            self.entries[place].is_barred = True
+
+    def finish(self, count: int, instead: Operation | None = None) -> None:
+        """End the batch of updates that is being sent, and remove the first ``count`` entries from the queue.
+
+        ``instead``, if given, replaces the update that is then first, as when a refused update is retried in another
+        form.
+        """
+        self._record(pack((_DONE, count, b"" if instead is None else instead.wire)))
+        self._leave(count, instead)
+
+    def _leave(self, count: int, instead: Operation | None) -> None:
+        self._sending = None
+        for _ in range(count):
+            self.done += 1
+            self.load -= self.entries[0].load
+            self.carried -= self.entries[0].block_bytes()
+            for obj in self.entries.popleft().member.objects:
+                if self.last_of[obj] == self.done:
+                    del self.last_of[obj]
+        if instead is not None:
+            self.entries[0].member = instead
+
+    def close(self) -> list[bytes]:
+        """Stop writing to the journal, and return the records that it must contain."""
+        self._journal = None
+        return self.records()
+
+    def records(self) -> list[bytes]:
+        """Return the minimal journal records that reproduce the current queue."""
+        records = [_record_of(entry) for entry in self.entries]
+        barred = [place for place, entry in enumerate(self.entries) if entry.is_barred]
+        if barred:
+            records.append(pack((_BARRED, barred)))
+        return records if self._sending is None else [*records, pack((_SENDING, *self._sending))]
+
+    def _record(self, record: bytes) -> bool:
+        """Append a record, or rewrite the journal with it if that is due.  Return whether it was written."""
+        if self._journal is None:
+            return False
+        if self._is_outdated or self._written > _JOURNAL_BYTES + 4 * self.carried:
+            self._written, self._is_outdated = 0, not self._journal.rewrite([*self.records(), record])
+        else:
+            self._written += len(record)
+            self._is_outdated = not self._journal.append(record)
+        return not self._is_outdated
+
+
+def _call_of(group: Group, sending: _ChainInFlight, is_first_try: bool) -> Call:
+    call = group.call(CHAIN, sending.session, sending.sequence)
+    objects = (*call.objects, (sending.home, LEASE_TYPE)) if sending.home else call.objects
+    home, since = sending.home or call.home, sending.since or call.since
+    return replace(call, objects=objects, home=home, since=since, is_first_try=is_first_try)
+
+
+def _parsed(wire: bytes) -> Operation:
+    """Parse a journal's update, and raise its protocol if that is outdated, since replicas would never admit it.
+
+    A chain that is sent again is recognised by its session and sequence number, so it still runs only once.
+    """
+    old = parse_operation_untrusted(wire)
+    if not is_outdated(old.version):
+        return old
+    return Operation(
+        old.objects,
+        old.types,
+        old.method,
+        OLDEST,
+        old.argument,
+        old.credentials,
+        old.client_time,
+        old.home,
+        lease=old.lease,
+        stake=old.stake,
+        nonce=old.nonce,
+    )
+
+
+def _entry_of(fields: list[Any]) -> Entry:
+    entry = Entry(_parsed(fields[1]), frozenset(fields[2]), b"", 0.0)
+    entry.mtime = fields[3] if len(fields) > 3 else None
+    if fields[0] == _COMMIT:
+        entry.carry(fields[4], fields[5] if len(fields) > 5 else b"")
+    elif len(fields) > 4:
+        entry.guard = fields[4]
+    # Journal formats 1 and 2 do not name the object to check for conflicts, so add it.  A redone append needs none.
+    if entry.mtime is not None or not entry.appended:
+        entry.member = with_stake(entry.member)
+    return entry
+
+
+def _record_of(entry: Entry) -> bytes:
+    if entry.blocks is not None:
+        commit = (_COMMIT, entry.member.wire, list(entry.fresh), entry.mtime, entry.blocks)
+        return pack((*commit, entry.appended) if entry.appended else commit)
+    if entry.guard:
+        return pack((_UPDATE, entry.member.wire, list(entry.fresh), entry.mtime, entry.guard))
+    if entry.mtime is None:
+        return pack((_UPDATE, entry.member.wire, list(entry.fresh)))
+    return pack((_UPDATE, entry.member.wire, list(entry.fresh), entry.mtime))
+
+
+def _can_share_chain(first: Operation, other: Operation, n: int) -> bool:
+    """Return whether two updates can be sent in one batch: they have the same credentials and preferred quorum.
+
+    Replicas refuse a whole batch for one user's credentials, and would have to fetch another quorum's objects.
+    """
+    return first.credentials == other.credentials and first.home % n == other.home % n

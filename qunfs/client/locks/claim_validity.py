@@ -1,0 +1,63 @@
+"""Track how long a mount can be sure that its lock claim on a file has not been revoked (docs/internals/locks.md)."""
+
+from typing import NamedTuple
+
+from qunfs.client.locks.claims import Claim
+from qunfs.client.locks.interfaces import LONG_AGO, ClockReading
+from qunfs.client.locks.recall_mailbox import RELY_S, RecallMailbox
+
+
+class ClaimObservation(NamedTuple):
+    """A record of the recalls (other clients' requests for this mount's lock ranges) known at one lock operation.
+
+    ``sent`` is the time at which the operation was sent.  ``rings`` counts the notifications of a possible recall that
+    had arrived by then.  ``asked`` is the total number of recalls of the claim, according to the reply.
+    """
+
+    sent: ClockReading
+    rings: int
+    asked: int
+
+
+class ClaimValidity:
+    """The period during which a lock claim (this mount's reserved ranges of a file) is certain not to be revoked.
+
+    A claim is revoked only if a recall, another client's request for it, goes unanswered.  So the period restarts with
+    each operation whose recalls have all been answered, and with each poll for recalls that finds none.
+    """
+
+    def __init__(self, bell: RecallMailbox, now: ClockReading) -> None:
+        self._bell, self._confirmed = bell, now
+        self._sight: ClaimObservation | None = None
+        self.rings = self._rings_answered = 0
+
+    def holds(self, now: ClockReading) -> bool:
+        """Return whether it is certain that no correct client has revoked the claim."""
+        return self._since().is_within(RELY_S, now)
+
+    def ring(self) -> None:
+        """Stop extending the claim's validity with each poll for recalls, because another client may have sent one."""
+        self._confirmed = self._since()
+        self.rings += 1
+
+    def is_rung(self) -> bool:
+        """Return whether a notification that this claim may have been recalled has not been dealt with yet."""
+        return self._rings_answered < self.rings
+
+    def confirm(self, sight: ClaimObservation, claim: Claim | None) -> None:
+        """Extend the claim's validity if all recalls that an operation showed have been answered.
+
+        Only later recalls can then lead to a revocation.
+        """
+        for each in (self._sight, sight):
+            if each is not None and (claim is None or claim.answered >= each.asked):
+                self._confirmed, self._rings_answered = max(self._confirmed, each.sent), each.rings
+        self._sight = sight
+
+    def end(self) -> None:
+        """Stop trusting a claim that may have old, unanswered recalls.  The caller must have called :meth:`ring`."""
+        self._confirmed, self._sight = LONG_AGO, None
+
+    def _since(self) -> ClockReading:
+        """Return when the claim was last known to be safe.  Polls for recalls count only while none is pending."""
+        return self._confirmed if self.is_rung() else max(self._confirmed, self._bell.heard)

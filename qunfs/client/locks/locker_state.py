@@ -1,0 +1,36 @@
+"""The state that a mount's lock manager (``Locker``) shares with its per-file tasks (``ClaimKeeper``)."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from qunfs.client.locks.claims import Claim, ClaimClient
+from qunfs.client.locks.interfaces import AsyncRuntime, FileCache
+from qunfs.client.locks.ranges import Lock
+from qunfs.client.locks.recall_mailbox import RecallMailbox
+
+
+@dataclass(slots=True)
+class LockerState:
+    """The services, callbacks and flags that a mount's lock manager provides to its per-file tasks."""
+
+    claims: ClaimClient
+    runtime: AsyncRuntime
+    cached: FileCache
+    bell: RecallMailbox
+    label: str
+    new_name: Callable[[], bytes]
+    is_predecessor: Callable[[Claim], bool]
+    has_room: Callable[[], bool]
+    """Function that returns whether one more file may stay claimed at the replicas after its locks are released."""
+    on_loss: Callable[[list[Lock]], None]
+    has_removed: Callable[[int], bool]
+    """Function that returns whether this mount or NFS server removed a file.  That is true of at most one of them."""
+    is_closing: bool = False
+    keeps_held: bool = False
+    """True if, on shutdown, the ranges that are still locked stay claimed at the replicas for the next run."""
+    in_grace: bool = False
+    """True during the grace period, in which claims from before the restart are kept so that locks can be reclaimed."""
+    troubled: set[int] = field(default_factory=set)
+    """A superset of the files with a lost lock, or with another client's request for a lock still unanswered."""
+    place: bytes = b""
+    """The beginning of the names of this locker's claims."""

@@ -1,0 +1,99 @@
+"""Track *recalls*, which ask other clients to give up claimed byte ranges that they have not really locked.
+
+This module decides when to send one, when to trust the answer, and when to revoke the claim.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from qunfs.client.locks.claims import Claim
+from qunfs.client.locks.ranges import in_the_way, lock_in_the_way
+from qunfs.client.locks.table import Request
+
+SILENCE_S: Final = 20.0
+"""Time without an answer to a recall after which a claim is revoked.  Its holder stops trusting it 5 s earlier."""
+ASK_AGAIN_S: Final = 3.0
+"""Time for which a claim must have stayed the same, and answered nobody, before a waiting request recalls it."""
+OFFER_S: Final = 1.5
+"""Time after which an offer that has not been accepted is withdrawn, by a recall."""
+EVASIONS_MAX: Final = 30
+"""Number of recalls answered only with "busy" after which a holder is assumed to have locked all that it claims."""
+_STEP_MAX_S: Final = 1.0
+"""Maximum time that one gap between replies from the replicas adds to a holder's silence.
+
+During a longer gap, the holder may have been unable to reach the replicas too.
+"""
+
+
+@dataclass(slots=True)
+class _RecallState:
+    claim: Claim
+    seen: float
+    alive: float
+    """Time at which the claim was first seen, got or returned a range, or answered a recall."""
+    number: int = 0
+    """Number of a recall, by anybody, that the claim has yet to answer, or 0 if there is none."""
+    own: int = 0
+    """Number of this locker's latest recall."""
+    silent_s: float = 0.0
+    offered_s: float = 0.0
+
+
+class RecallTracker:
+    """The state of this mount's requests (recalls) that other clients give up their unused lock ranges on one file."""
+
+    def __init__(self) -> None:
+        self._probes: dict[bytes, _RecallState] = {}
+
+    def saw(self, claims: Sequence[Claim], now: float) -> None:
+        """Update each claim's record from the latest reply, and forget the claims that no longer exist."""
+        self._probes = {one.name: self._probes.get(one.name) or _RecallState(one, now, now) for one in claims}
+        for claim in claims:
+            probe = self._probes[claim.name]
+            old, step_s = probe.claim, min(now - probe.seen, _STEP_MAX_S)
+            if _shows_life(old, claim):
+                probe.alive = now
+            probe.silent_s += step_s
+            if claim.answered >= probe.number:
+                probe.number, probe.silent_s = _open_recall(claim), 0.0
+            probe.offered_s = probe.offered_s + step_s if claim.offered and old.offered else 0.0
+            probe.claim, probe.seen = claim, now
+
+    def asked(self, claim: Claim) -> None:
+        """Record that the replicas have just registered this mount's recall of another client's lock claim."""
+        if probe := self._probes.get(claim.name):
+            probe.own = claim.asked
+
+    def is_due(self, claim: Claim, request: Request, now: float, has_company: bool = False) -> bool:
+        """Return whether the holder of a claim that blocks a lock request should now be asked to give way."""
+        probe, span = self._probes[claim.name], request.lock.span
+        is_rough = claim.is_exact and in_the_way(claim.held, span) and not lock_in_the_way(claim.held, span)
+        if not request.waits or is_rough:
+            return claim.answered >= probe.own and not is_confirmed(claim, request)
+        is_first = not (claim.is_exact or has_company)  # Later waiters leave an inexact claim to the first.
+        return not probe.number and (is_first or now >= probe.alive + ASK_AGAIN_S)
+
+    def is_late(self, claim: Claim) -> bool:
+        """Return whether a claim has left an offer unaccepted for too long."""
+        return self._probes[claim.name].offered_s >= OFFER_S
+
+    def unanswered(self, claim: Claim) -> int:
+        """Return the number of a recall that a claim has left unanswered for too long, or 0."""
+        probe = self._probes[claim.name]
+        return probe.number if probe.silent_s >= SILENCE_S else 0
+
+
+def _shows_life(old: Claim, new: Claim) -> bool:
+    return new.answered > old.answered or new.held != old.held
+
+
+def _open_recall(claim: Claim) -> int:
+    """Return the number of the latest recall if it is unanswered, or 0.  All waiters share it, whoever has sent it."""
+    return claim.asked if claim.answered < claim.asked else 0
+
+
+def is_confirmed(claim: Claim, request: Request) -> bool:
+    """Return whether a claim's holder has confirmed its ranges by answering a recall sent after the request arrived."""
+    number = request.questions.get(claim.name)
+    return number is not None and claim.answered >= number + (0 if claim.is_exact else EVASIONS_MAX)

@@ -1,0 +1,596 @@
+"""The contents folder, which stores each object's data as one *content file* on the client's own disk.
+
+::
+
+    FOLDER/store           the store's UUID; also locked to keep a second mount out
+    FOLDER/cluster.id      the cluster that owns the folder: see store_ownership.py
+    FOLDER/power.json      the record of power cuts: see power_cuts.py
+    FOLDER/outdated.json   in a copy, the files that have changed elsewhere: see outdated_contents.py
+    FOLDER/unsaved         replicated files with writes only in memory: see write_errors.py
+    FOLDER/data/XX/ID      the data of object ID (16 hexadecimal digits); XX is its last two digits
+    FOLDER/spare/N         an emptied content file that awaits reuse; N is 0, 1, 2 ...
+    FOLDER/spare/removed-N the data of a removed object that the kernel may still read, or that is not yet freed
+
+A content file and its attributes (the *attribute object* on the replicas) are on different disks, so they can disagree
+after a crash.  :func:`compare` decides which is right, using three pieces of metadata on the content file:
+
+* The sticky bit is the *dirty mark*.  It means that the file has uncommitted changes that its size does not reveal. It
+  is set before the first such write and cleared after the SETATTR, so the next open detects a crash in between.
+* The executable bit is the *truncation mark* (``cut`` in the code).  It means that the file was fully committed and is
+  about to be truncated.  The new size is sent to the replicas first.  After a crash, any bytes beyond the committed
+  size are therefore left over from the truncation, and are not uncommitted writes.
+* The *stamp* is an extended attribute, if the disk supports those.  It holds the number of bytes synced, and the ctime
+  at the last sync or truncation.  A power cut cannot explain a shorter file, and an older ctime on the replicas means
+  that they have lost updates.
+
+Content files of removed objects are emptied and kept as *spares* for new objects. ext4 does not reuse an inode that was
+freed in the last few seconds, and with high file turnover, skipping those inodes costs more than all the rest of a
+creation.  A file is emptied before it becomes a spare and checked again before it is reused, so that no crash can
+expose one object's bytes in another.
+"""
+
+import contextlib
+import errno
+import fcntl
+import logging
+import os
+import stat
+import struct
+import threading
+import uuid
+from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
+from enum import Enum, auto
+from itertools import count
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import trio
+
+from qunfs.base.paths import OwnerRights, chown_remedy, pinned
+from qunfs.client.driver.wall_clock import WALL
+from qunfs.client.vfs.background_free import NO_ROOM, BackgroundFreer
+from qunfs.client.vfs.outdated_contents import OutdatedContents
+from qunfs.client.vfs.power_cuts import PowerCuts, SyncTracker, forget_appends, true_size
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import fattr3
+from qunfs.objects.ids import is_file
+from qunfs.protocol.model.errors import LocalError, OperationRefused
+from qunfs.protocol.model.operation import Credentials
+
+_log = logging.getLogger(__name__)
+
+_PLAIN_MODE: Final = stat.S_IRUSR | stat.S_IWUSR
+_MARKED_MODE: Final = _PLAIN_MODE | stat.S_ISVTX
+_CUT_MODE: Final = _PLAIN_MODE | stat.S_IXUSR
+_OPEN_FLAGS: Final = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW
+_READ_FLAGS: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
+
+_STAMP_NAME: Final = "user.sync"
+_STAMP: Final = struct.Struct(">QQq")
+"""Layout of the sync stamp xattr: the object id (a reused file keeps its old stamp), then the :class:`SyncStamp`."""
+
+SPARES_MAX: Final = 1024
+"""Maximum number of emptied content files kept for reuse (spares).  Each takes an inode but no blocks.
+
+Alternating creations and removals need a few hundred at most.  After the removal of a whole tree, any more would never
+be used.
+"""
+
+_TIMESTAMP_SLACK_NS: Final = 10_000_000
+"""Maximum amount by which a content file's mtime may be later than the time sent to the replicas for that write."""
+_QUERIES_AT_ONCE: Final = 32
+
+
+class FolderInUse(LocalError):
+    """Another process holds the lock on the contents folder."""
+
+
+class ContentStore:
+    """The contents folder of one mount or NFS server.  Its methods raise OSError for file system errors."""
+
+    def __init__(self, folder: Path, admit: Callable[[], None] = lambda: None) -> None:
+        """Open and lock a folder, creating it on first use.  Raises LocalError if it is unusable or in use.
+
+        ``admit`` is called with the lock held, before any file is changed, and may raise to reject the folder.
+        """
+        with contextlib.ExitStack() as stack:
+            try:
+                folder.mkdir(parents=True, exist_ok=True)
+                self.pinned: Final = stack.enter_context(pinned(folder))
+                """The path to use for all I/O until :meth:`close`, because the folder may be moved meanwhile."""
+                self.as_owner: Final = _rights_to_create(self.pinned)
+                """The context in which to create anything in the folder, so that its owner can use it."""
+                with self.as_owner:
+                    for name in ("data", "spare"):
+                        (self.pinned / name).mkdir(mode=0o700, exist_ok=True)
+                    self._lock_fd = os.open(self.pinned / "store", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _PLAIN_MODE)
+            except OSError as error:
+                remedy = (
+                    f"; {chown_remedy(folder, os.geteuid())}" if error.errno == errno.EACCES and os.geteuid() else ""
+                )
+                raise LocalError(f"contents folder {folder} cannot be used: {error.strerror}{remedy}") from error
+            stack.callback(os.close, self._lock_fd)
+            self._take_lock(folder)
+            admit()
+            self.identity: Final = self._read_identity(folder)
+            self.folder: Final = folder
+            self._data = os.fspath(self.pinned / "data")
+            self._spare = os.fspath(self.pinned / "spare")
+            self._spares = self._count_spares()
+            self._spares_lock = threading.Lock()
+            """Lock for the set of emptied files kept for reuse, which the background freeing thread also adds to."""
+            self._aside: dict[int, str] = {}
+            self._numbers = count()
+            self.freeing: Final = BackgroundFreer()
+            self._was_read_only = False
+            self.cuts: Final = PowerCuts(self.pinned)
+            self.outdated: Final = OutdatedContents(self.pinned, self.cuts)
+            self.syncing: Final = SyncTracker(self.pinned, self._path, self.cuts, self.outdated.save)
+            self._descriptors = stack.pop_all()
+
+    @contextlib.asynccontextmanager
+    async def serving(self) -> AsyncIterator[None]:
+        """Run the background tasks that sync the folder and free removed files, for the duration of the block."""
+        async with self.syncing.running():
+            with self.freeing.running():
+                yield
+
+    async def find_outdated(self, service: MetadataService) -> None:
+        """List the outdated files of a new copy, or else check those already listed.  Call this before any update."""
+        began, who, is_new = WALL.now(), Credentials(os.getuid(), os.getgid()), self.outdated.unchecked is not None
+        if is_new:
+            _log.info("%s has been copied or restored: comparing its files with the replicas", self.folder)
+        names = (path.name for path in self.pinned.glob("data/??/" + "[0-9a-f]" * 16))
+        objects = filter(is_file, (int(name, 16) for name in names) if is_new else list(self.outdated.listed))
+
+        async def work() -> None:
+            for obj in objects:
+                with suppress(OperationRefused):  # It lies outside this client's volume.
+                    told = (await service.getattr(who, obj)).obj_attributes
+                    if told is None or not self.is_outdated(told):
+                        self.outdated.forget(obj)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(_QUERIES_AT_ONCE if is_new or self.outdated.listed else 0):
+                nursery.start_soon(work)
+        if is_new:
+            self.outdated.note_checked(began)
+        if count := len(self.outdated.listed):
+            _log.warning("%s is an old copy: %d files have changed since; qunfs fsck lists them", self.folder, count)
+
+    def is_outdated(self, told: fattr3) -> bool:
+        """Return whether a file has a content file here, but has been changed through another copy of the folder."""
+        if self.outdated.may_include(told) and told.store in (b"", self.identity):
+            with suppress(OSError):  # Opening the file will report the error.
+                status = os.lstat(self._path(told.fileid))
+                return self.outdated.includes(told, status, is_cut(status))
+        return False
+
+    def note_new_mtime(self, obj: int) -> None:
+        """Record that this mount has just set a file's mtime without a write, which could look like one elsewhere."""
+        with suppress(OSError):  # An empty file may have no content file.
+            status, now = os.lstat(self._path(obj)), WALL.now()
+            if now > status.st_mtime_ns and not self.outdated.is_listed(obj, status):
+                os.utime(self._path(obj), ns=(now, now), follow_symlinks=False)
+
+    def _take_lock(self, folder: Path) -> None:
+        try:
+            fcntl.flock(self._lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except OSError as error:
+            raise FolderInUse(
+                f"contents folder {folder} is in use by another mount, or by a detached one that programs still use: "
+                "unmount it and end those programs, or use another client (--client) or another folder (--contents)"
+            ) from error
+
+    def _read_identity(self, folder: Path) -> bytes:
+        """Return the store's UUID, generating and saving one on first use."""
+        text = os.pread(self._lock_fd, 64, 0).strip()
+        if not text:
+            fresh = uuid.uuid4()
+            os.pwrite(self._lock_fd, f"{fresh}\n".encode("ascii"), 0)
+            os.fsync(self._lock_fd)
+            return fresh.bytes
+        try:
+            return uuid.UUID(text.decode("ascii")).bytes
+        except ValueError as error:
+            raise LocalError(f"{folder / 'store'} does not hold a UUID: restore it, or use another folder") from error
+
+    def _path(self, obj: int) -> str:
+        return self._aside.get(obj) or f"{self._data}/{obj & 0xFF:02x}/{obj:016x}"
+
+    def open(self, obj: int) -> int | None:
+        """Open an object's content file and return the descriptor, or None if the file does not exist.
+
+        On a read-only disk the descriptor is read-only (see :func:`is_writable`).
+        """
+        path = self._path(obj)
+        try:
+            return os.open(path, _OPEN_FLAGS)
+        except FileNotFoundError:
+            return None
+        except PermissionError as error:
+            raise PermissionError(
+                error.errno, f"{error.strerror}; {chown_remedy(self.pinned, os.geteuid())}"
+            ) from error
+        except OSError as error:
+            if error.errno != errno.EROFS:
+                raise
+            self._was_read_only = True
+            return os.open(path, _READ_FLAGS)
+
+    def reads_only(self, fd: int) -> bool:
+        """Return whether a descriptor from :meth:`open` is read-only."""
+        return self._was_read_only and not is_writable(fd)
+
+    def has(self, obj: int) -> bool:
+        """Return whether the object has a content file in this folder."""
+        return os.path.lexists(self._path(obj))
+
+    def used(self, obj: int) -> int | None:
+        """Return the disk usage of an object's content file in bytes, or None if lstat(2) fails."""
+        try:
+            return os.lstat(self._path(obj)).st_blocks * 512
+        except OSError:
+            return None
+
+    def create(self, obj: int, *, is_new: bool = False) -> int:
+        """Open an object's content file, creating it if necessary.  ``is_new`` promises that it does not exist."""
+        path = self._path(obj)
+        self.syncing.changed(path.rpartition("/")[0])
+        try:
+            return self.freeing.with_room(self._create, path, is_new)
+        except OSError as error:
+            if error.errno not in NO_ROOM or not self._spares:
+                raise
+            self._drop_spares()  # The disk may be out of inodes, and each file kept for reuse holds one.
+            return self._create(path, is_new)
+
+    def _create(self, path: str, is_new: bool) -> int:
+        with self.as_owner:
+            try:
+                return self._create_in_folder(path, is_new)
+            except FileNotFoundError:
+                with contextlib.suppress(FileExistsError):
+                    os.mkdir(os.path.dirname(path), mode=0o700)
+                self.syncing.changed(self._data)
+                return self._create_in_folder(path, is_new)
+
+    def _create_in_folder(self, path: str, is_new: bool) -> int:
+        with self._spares_lock:
+            fd = self._reuse(path) if self._spares and (is_new or not os.access(path, os.F_OK)) else None
+        return os.open(path, _OPEN_FLAGS | os.O_CREAT, _PLAIN_MODE) if fd is None else fd
+
+    async def sync(self, obj: int) -> None:
+        """Sync the content file of an object that is not open, and record the synced size in its stamp xattr."""
+        fd = self.open(obj)
+        if fd is None:
+            return
+        try:
+            await self.syncing.sync(obj, fd)
+            if not self.syncing.is_unsynced(obj):
+                stamp(fd, obj, read_stamp(fd, obj)._replace(synced=os.fstat(fd).st_size))
+        finally:
+            os.close(fd)
+
+    def set_aside(self, obj: int) -> None:
+        """Move a removed object's content file to ``spare/`` until it is discarded or detached, or the next start."""
+        self.syncing.removed(obj)
+        if obj not in self._aside:
+            aside = f"{self._spare}/removed-{next(self._numbers)}"
+            with contextlib.suppress(OSError):  # The file does not exist, or else stays in data/.
+                os.rename(self._path(obj), aside)
+                self._aside[obj] = aside
+
+    def discard(self, obj: int) -> None:
+        """Delete an object's contents.  No descriptor may be open, since the file may be reused for another object."""
+        self.set_aside(obj)
+        if obj in self._aside:
+            self.freeing.later(self._free, self._aside.pop(obj))
+        else:
+            self.detach(obj)
+
+    def detach(self, obj: int) -> None:
+        """Unlink an object's content file.  Open descriptors stay valid, and closing the last one frees the blocks."""
+        path = self._aside.pop(obj, self._path(obj))
+        self.syncing.removed(obj)
+        with contextlib.ExitStack() as afterwards:
+            with contextlib.suppress(OSError):  # The file does not exist, or descriptors have run out.
+                afterwards.callback(self.freeing.later, os.close, os.open(path, os.O_PATH | os.O_CLOEXEC))
+            _unlink(path)
+
+    # --- spare files ------------------------------------------------------------------------------------------------
+
+    def _count_spares(self) -> int:
+        """Count the spare files left by an earlier mount, and delete everything else in ``spare/``.
+
+        Only files numbered consecutively from 0, up to SPARES_MAX, are kept.
+        """
+        found = set(os.listdir(self._spare))
+        spares = 0
+        while spares < SPARES_MAX and str(spares) in found:
+            spares += 1
+        for name in found.difference(map(str, range(spares))):
+            with contextlib.suppress(OSError):  # A leftover file is ignored, and a later spare may replace it.
+                os.unlink(f"{self._spare}/{name}")
+        return spares
+
+    def _drop_spares(self) -> None:
+        with self._spares_lock:
+            while self._spares:
+                self._spares -= 1
+                _unlink(f"{self._spare}/{self._spares}")
+
+    def _free(self, path: str) -> None:
+        if self._spares >= SPARES_MAX or not self._retire(path):
+            _unlink(path)
+
+    def _retire(self, path: str) -> bool:
+        """Empty a content file and keep it in ``spare/`` for reuse.  Return whether that succeeded."""
+        fd = None
+        try:
+            fd = os.open(path, _OPEN_FLAGS)
+            status = os.fstat(fd)
+            if not _is_plain(status):
+                return False
+            if status.st_size or status.st_blocks:  # An empty file may still have preallocated blocks.
+                os.ftruncate(fd, 0)
+            with self._spares_lock:
+                os.rename(path, f"{self._spare}/{self._spares}")
+                self._spares += 1
+        except OSError:  # The file is gone, or descriptors or space have run out.  Unlinking it may still work.
+            return False
+        finally:
+            if fd is not None:
+                os.close(fd)
+        return True
+
+    def _reuse(self, path: str) -> int | None:
+        """Rename the last spare file to the unused ``path``.  Return its descriptor, or None if it is unusable."""
+        spare = f"{self._spare}/{self._spares - 1}"
+        fd = _open_empty(spare)
+        if fd is not None:
+            try:
+                os.rename(spare, path)
+            except OSError as error:
+                os.close(fd)
+                if error.errno == errno.ENOENT:  # The target directory is missing, so the caller must create it.
+                    raise
+                fd = None
+        self._spares -= 1
+        return fd
+
+    def statvfs(self) -> os.statvfs_result:
+        """Return the capacity and free space of the file system that holds the folder."""
+        return os.statvfs(self._data)
+
+    def close(self) -> None:
+        """Release the folder's lock, so that another mount can use it."""
+        with self._descriptors:
+            self.syncing.renew_end()
+
+
+def _rights_to_create(folder: Path) -> contextlib.AbstractContextManager[None]:
+    """Return the rights of a folder's owner, or warn if earlier releases have left parts of the folder to root.
+
+    Root then keeps its own rights, which it needs there.  It changes no owners, because the user can rename files.
+    """
+    uid = folder.stat().st_uid
+    for path in (folder / "store", folder / "data", folder / "spare", *folder.glob("data/??")) if uid else ():
+        with suppress(OSError):
+            if not path.is_symlink() and path.stat().st_uid == 0:
+                _log.warning("%s belongs to root; %s", path.resolve(), chown_remedy(folder, uid))
+                return contextlib.nullcontext()
+    return OwnerRights(folder)
+
+
+def _is_plain(status: os.stat_result) -> bool:
+    """Return whether a file is a regular file with one link and neither crash-recovery mode bit (dirty, truncation)."""
+    return status.st_mode == stat.S_IFREG | _PLAIN_MODE and status.st_nlink == 1
+
+
+def _open_empty(spare: str) -> int | None:
+    """Open a spare file and return its descriptor, or None if it is unusable.
+
+    A spare that is not empty and unmarked is deleted instead of truncated. ext4 treats a truncation followed by writes
+    as the replacement of a file, and flushes that file to disk on close.
+    """
+    try:
+        fd = os.open(spare, _OPEN_FLAGS)
+        status = os.fstat(fd)
+        if status.st_size == 0 and _is_plain(status):
+            return fd
+        os.close(fd)
+        os.unlink(spare)
+    except OSError:  # The spare is gone, or descriptors have run out and creating a file will fail too.
+        pass
+    return None
+
+
+def _unlink(path: str) -> None:
+    with contextlib.suppress(FileNotFoundError):
+        os.unlink(path)
+
+
+def mark(fd: int) -> None:
+    """Set the dirty mark (the sticky bit) before a change that the size may not reveal.  Clear the truncation mark."""
+    os.fchmod(fd, _MARKED_MODE)
+
+
+def mark_cut(fd: int) -> None:
+    """Set the truncation mark (the executable bit) on a fully committed content file that is about to be shortened."""
+    os.fchmod(fd, _CUT_MODE)
+
+
+def unmark(fd: int) -> None:
+    """Clear the dirty and truncation marks, because the replicas' attributes now match the content file."""
+    os.fchmod(fd, _PLAIN_MODE)
+
+
+def is_marked(status: os.stat_result) -> bool:
+    """Return whether a content file has the dirty mark, so it may hold uncommitted changes whatever its size."""
+    return bool(status.st_mode & stat.S_ISVTX)
+
+
+def is_cut(status: os.stat_result) -> bool:
+    """Return whether a content file has the truncation mark, so bytes beyond the committed size are leftovers."""
+    return bool(status.st_mode & stat.S_IXUSR)
+
+
+class SyncStamp(NamedTuple):
+    """The number of synced bytes and the ctime, as recorded at a content file's last sync or truncation."""
+
+    synced: int = 0
+    ctime: int = 0
+
+
+def stamp(fd: int, obj: int, new: SyncStamp) -> None:
+    """Write a content file's stamp xattr.  On failure remove the old one, as a missing stamp only weakens recovery."""
+    try:
+        os.setxattr(fd, _STAMP_NAME, _STAMP.pack(obj, *new))
+    except OSError:
+        with contextlib.suppress(OSError):
+            os.removexattr(fd, _STAMP_NAME)
+
+
+def read_stamp(fd: int, obj: int) -> SyncStamp:
+    """Return the synced size and ctime in a content file's stamp xattr, or zeros if it has none for this object."""
+    with contextlib.suppress(OSError, struct.error):
+        owner, synced, ctime = _STAMP.unpack(os.getxattr(fd, _STAMP_NAME))
+        if owner == obj:
+            return SyncStamp(synced, ctime)
+    return SyncStamp()
+
+
+def shorten(fd: int, obj: int, size: int, ctime: int) -> None:
+    """Truncate a content file to ``size``, and stamp it with the ctime that the replicas gave the truncation."""
+    stamp(fd, obj, SyncStamp(min(size, read_stamp(fd, obj).synced) if size else 0, ctime))
+    forget_appends(fd)
+    os.ftruncate(fd, size)
+
+
+def is_writable(fd: int) -> bool:
+    """Return whether a descriptor is open for writing."""
+    return fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
+
+
+def end_of(fd: int) -> int:
+    """Return a content file's size, at a third of the cost of fstat.  This moves the file position, which is unused."""
+    return os.lseek(fd, 0, os.SEEK_END)
+
+
+def read_all(fd: int, size: int, offset: int, end: int | None = None) -> bytes:
+    """Read ``size`` bytes at ``offset``, or fewer at the end of the file.  ``end`` is the file's size, if known.
+
+    Short reads are continued, because a disk error may first show as a short read and only then as an exception.
+    """
+    data = os.pread(fd, size, offset)
+    while 0 < len(data) < size and offset + len(data) != end:
+        more = os.pread(fd, size - len(data), offset + len(data))
+        if not more:
+            break
+        data += more
+    return data
+
+
+def write_all(fd: int, data: bytes, offset: int, end: int | None = None) -> int:
+    """Write all of ``data``, as the kernel expects of a FUSE write, and return the file's previous size.
+
+    ``end`` is that size, if known.  If the write fails, most likely for lack of space, the file is truncated back to
+    it, so that a program that appends can continue from there after the error.
+    """
+    end = end_of(fd) if end is None else end
+    try:
+        written = os.pwrite(fd, data, offset)
+        while written < len(data):
+            written += os.pwrite(fd, memoryview(data)[written:], offset + written)
+    except OSError:
+        if end_of(fd) > end:
+            os.ftruncate(fd, end)
+        raise
+    return end
+
+
+class ContentState(Enum):
+    """The result of comparing a content file with the attributes on the replicas."""
+
+    AS_TOLD = auto()
+    AHEAD = auto()
+    """The file has changes that the replicas never received, or have lost."""
+    BEHIND = auto()
+    """The file still has a tail that was truncated away, or is still marked dirty for a change that was committed."""
+    SHORTENED = auto()
+    """A power cut has lost the end of the file, which was never synced."""
+    DAMAGED = auto()
+    """The file is too short or missing, and no crash explains it."""
+    OUTDATED = auto()
+    """The file was changed through another copy of the folder."""
+
+
+def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[ContentState, int]:
+    """Compare a content file with the replicas' attributes ``told``.  Return the result and the valid size.
+
+    ``fd`` is None if the content file is missing.  The file must not change during the call.
+    """
+    if fd is None:
+        if told.size == 0:
+            return ContentState.AS_TOLD, 0
+        # If the file's creation had reached the disk, it was deleted later and the replicas have lost that update.
+        is_unsaved = any(span.saved <= told.ctime + _TIMESTAMP_SLACK_NS for span in store.cuts.striking(told))
+        return ContentState.SHORTENED if is_unsaved else ContentState.DAMAGED, 0
+    status = os.fstat(fd)
+    if store.outdated.includes(told, status, is_cut(status)):
+        return ContentState.OUTDATED, status.st_size
+    size, is_affected = status.st_size, bool(store.cuts.striking(told, status))
+    if is_cut(status) and size >= told.size and not (is_affected and 0 < told.size < size):
+        return ContentState.BEHIND, told.size
+    if size == told.size and not (is_marked(status) or is_affected):
+        return ContentState.AS_TOLD, size
+    stamp = read_stamp(fd, told.fileid)
+    if size < min(stamp.synced, told.size):
+        return ContentState.DAMAGED, size
+    if is_affected and size > stamp.synced:
+        size = max(stamp.synced, true_size(fd, told.fileid, size, store.cuts))
+    if size == told.size and not is_marked(status):
+        return ContentState.AS_TOLD if size == status.st_size else ContentState.BEHIND, size
+    if stamp.ctime > told.ctime:
+        return ContentState.AHEAD, size
+    if size < told.size:
+        return ContentState.SHORTENED if is_affected else ContentState.AHEAD if is_marked(
+            status
+        ) else ContentState.DAMAGED, size
+    # After a kill of the mount the content file is up to date.  After a power cut it may predate the last commit.
+    if is_affected and told.store and stamp.ctime < told.ctime:
+        if (
+            size == told.size and status.st_mtime_ns <= told.ctime + _TIMESTAMP_SLACK_NS
+        ):  # The power cut undid the clearing of the dirty mark.
+            return ContentState.BEHIND, size
+        if (
+            told.size == 0 and status.st_mtime_ns <= told.mtime + _TIMESTAMP_SLACK_NS
+        ):  # A truncation to any size but zero would have been synced.
+            return ContentState.BEHIND, 0
+    return ContentState.AHEAD, size
+
+
+def as_left(store: ContentStore, told: fattr3) -> fattr3:
+    """Return the attributes with the size that survived a power cut, so that programs do not expect lost bytes."""
+    if not told.size or told.store != store.identity or not store.cuts.striking(told):
+        return told
+    fd = None
+    with suppress(OSError):  # Opening the file will report the error.
+        try:
+            fd = store.open(told.fileid)
+            found, size = compare(store, told, fd)
+            if found is ContentState.SHORTENED or (
+                found is ContentState.AHEAD and fd is not None and store.cuts.striking(told, os.fstat(fd))
+            ):
+                return told._replace(size=size, used=size)
+        finally:
+            if fd is not None:
+                os.close(fd)
+    return told
+
+
+def size_of(fd: int | None) -> int:
+    """Return the size of a content file, or 0 if ``fd`` is None."""
+    return 0 if fd is None else end_of(fd)

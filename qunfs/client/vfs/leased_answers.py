@@ -1,0 +1,68 @@
+"""The attributes and names that a user's cached answers show while they are under a read lease.
+
+Everything here comes from answers that the replicas gave to the same credentials at the leased version.  The name and
+attribute caches, which all users share, are never consulted.
+"""
+
+from itertools import islice
+from typing import Final
+
+from msgpack import unpackb
+
+from qunfs.client.vfs.name_cache import ABSENT
+from qunfs.nfs.calls import Reply, parse_answer
+from qunfs.nfs.types import fattr3, nfsstat3
+from qunfs.objects.codes import NAME_MAX
+from qunfs.protocol.client.read_leases import LeasedVersion
+from qunfs.protocol.model.operation import Credentials
+
+_ALL_SEARCH: Final = 0o111
+
+
+class UserView:
+    """The attributes and names in one user's answers at one version of an object."""
+
+    __slots__ = ("_listed_to", "_may_search", "_names", "attributes", "is_whole")
+
+    def __init__(self, attributes: fattr3) -> None:
+        self.attributes: Final = attributes
+        self._names: dict[bytes, int] = {}
+        self._listed_to, self.is_whole = 0, False
+        # Otherwise only a lookup proves the permission, because the replicas may map the user to another.
+        self._may_search = _is_searchable_by_all(attributes)
+
+    def find(self, name: bytes) -> int | None:
+        """Return the id or ABSENT that a lookup in this directory would find, or None if that is unknown."""
+        if not self._may_search or len(name) > NAME_MAX or name in (b".", b".."):
+            return None
+        return self._names.get(name, ABSENT if self.is_whole else None)
+
+    def _add(self, method: str, argument: bytes, reply: Reply) -> None:
+        if method in ("dir.lookup", "dir.find"):
+            self._names[unpackb(argument)], self._may_search = reply.result[0] if reply.ok else ABSENT, True
+        elif method == "dir.readdir" and reply.ok:
+            entries, is_last = reply.result
+            self._names.update((name, obj) for name, obj, _, _ in entries)
+            if entries and self._is_listed_to(unpackb(argument)[0]):
+                self._listed_to = max(self._listed_to, entries[-1][3])
+                self.is_whole |= is_last
+
+    def _is_listed_to(self, cookie: int) -> bool:
+        return cookie <= self._listed_to
+
+
+def _is_searchable_by_all(attributes: fattr3) -> bool:
+    return attributes.mode & _ALL_SEARCH == _ALL_SEARCH and not attributes.extension.acl
+
+
+def view_of(obj: int, cached: LeasedVersion, who: Credentials) -> UserView | None:
+    """Return what an object's cached answers have shown to a user, or None.  Each answer is parsed only once."""
+    parsed: tuple[int, dict[Credentials, UserView]] = cached.parsed or (0, {})
+    count, views = parsed
+    if new := len(cached.answers) - count:
+        for (method, argument, user), (value, _) in reversed(list(islice(reversed(cached.answers.items()), new))):
+            reply = parse_answer(value)
+            if (reply.ok or reply.status is nfsstat3.NFS3ERR_NOENT) and (attributes := reply.attributes(obj)):
+                views.setdefault(user, UserView(attributes))._add(method, argument, reply)
+        cached.parsed = count + new, views
+    return views.get(who)

@@ -1,0 +1,504 @@
+"""Local contents: file data that is stored in the contents folder of one mount or NFS server.
+
+The store that writes a file first owns its contents.  Other clients can see the file's attributes, but their reads and
+writes fail with EREMOTE until one of them takes the file over by truncating it to zero.
+"""
+
+import ctypes
+import errno
+import logging
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Final
+
+from qunfs.client.vfs.commits import ContentsBackend
+from qunfs.client.vfs.content_store import (
+    ContentState,
+    ContentStore,
+    SyncStamp,
+    compare,
+    end_of,
+    is_cut,
+    is_marked,
+    is_writable,
+    mark,
+    mark_cut,
+    read_all,
+    shorten,
+    size_of,
+    stamp,
+    unmark,
+    write_all,
+)
+from qunfs.client.vfs.errors import StatusError
+from qunfs.client.vfs.files import FileTable
+from qunfs.client.vfs.open_file import Handle, OpenFile
+from qunfs.client.vfs.power_cuts import forget_appends, note_append, note_overwrite
+from qunfs.client.vfs.write_errors import LocalLoss, LostWriteFlags
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import SETATTR3res, fattr3, nfsstat3, sattr3
+from qunfs.protocol.model.errors import OperationRefused
+from qunfs.protocol.model.operation import Credentials
+
+log = logging.getLogger(__name__)
+
+_LIBC: Final = ctypes.CDLL(None, use_errno=True)
+_LEFT_ALONE: Final = (ContentState.AS_TOLD, ContentState.DAMAGED, ContentState.OUTDATED)
+
+
+class LocalContents(ContentsBackend):
+    """The storage backend that writes file data straight to the contents folder on this machine."""
+
+    def __init__(
+        self,
+        service: MetadataService,
+        store: ContentStore,
+        files: FileTable,
+        notes: LostWriteFlags,
+        on_lost_writes: Callable[[], None] | None = None,
+    ) -> None:
+        super().__init__(store, files, notes)
+        self._service, self._syncing = service, store.syncing
+        self.on_lost_writes = on_lost_writes
+
+    # --- opening ------------------------------------------------------------------------------------------------------
+
+    async def fetch(self, file: OpenFile, who: Credentials) -> None:
+        if file.removed:
+            return
+        asked = self._files.inodes.now()
+        result = await self._service.getattr(who, file.object)
+        if not file.removed:  # This mount may have removed the file during the GETATTR.
+            self._files.check_itself(result.status, file.object)
+            cached = self._files.inodes.fresh(file.object)
+            self._files.learn(result.obj_attributes, asked)
+            if cached is not None and cached[0].ctime != file.known.ctime:
+                self._kernel.invalidate(file.object)
+
+    async def load(self, file: OpenFile, kept: int | None = None) -> None:
+        """Open the content file, and reconcile it with the replicas' attributes if a crash left the two different.
+
+        If the caller is about to truncate the file, ``kept`` is the new size.  Damage beyond that size is ignored, and
+        outdated contents of exactly that size are accepted.
+        """
+        if file.local.loaded and not file.local.mending:
+            return
+        async with file.lock:
+            if file.local.loaded:
+                return
+            fd, found = self._open_contents(file) if self._files.is_here(file.known) else _elsewhere(file)
+            _require_whole(file, fd, found, kept)
+            if fd is not None and found is ContentState.OUTDATED:
+                self._store.outdated.forget(file.object)
+                self._store.note_new_mtime(file.object)
+                found = ContentState.AHEAD
+            file.local.fd = fd
+            file.local.loaded = True
+            if fd is not None:
+                file.local.marked = found is not ContentState.AS_TOLD and is_marked(os.fstat(fd))
+                file.local.cut, file.local.reads_only = found is ContentState.BEHIND, self._store.reads_only(fd)
+            if found is ContentState.SHORTENED:
+                await self._commit_surviving_size(file)
+            elif fd is not None and found in (ContentState.AHEAD, ContentState.DAMAGED):
+                await self._commit_recovered_writes(file, os.fstat(fd))
+
+    def _open_contents(self, file: OpenFile) -> tuple[int | None, ContentState]:
+        """Open the content file and compare it with the replicas' attributes.
+
+        An interrupted truncation is finished here, so the result is BEHIND only on a read-only disk.
+        """
+        fd, known = self._store.open(file.object), file.known
+        try:
+            found, size = compare(self._store, known, fd)
+            if fd is None or found in _LEFT_ALONE or not is_writable(fd):
+                return fd, found
+            status = os.fstat(fd)
+            if found is not ContentState.BEHIND:
+                # Drop the zeros that a power cut left in place of an append, or a stale truncation mark (a mode bit).
+                if size < status.st_size or is_cut(status):
+                    self._syncing.changed(file.object)
+                    mark(fd)
+                    os.ftruncate(fd, size)
+            else:
+                self._syncing.changed(file.object)
+                if size < status.st_size:
+                    log.warning("object %x: an earlier mount ended during a truncation; finishing it now", file.object)
+                    shorten(fd, file.object, size, known.ctime)
+                unmark(fd)
+                found = ContentState.AS_TOLD
+        except BaseException:
+            if fd is not None:
+                os.close(fd)
+            raise
+        return fd, found
+
+    async def _commit_surviving_size(self, file: OpenFile) -> None:
+        """Commit the smaller size that a power cut has left, keeping the file's mode and mtime."""
+        known, size = file.known, size_of(file.local.fd)
+        log.warning(
+            "object %x: a power cut has lost its last %d bytes, which were not synced; it has %d now",
+            file.object,
+            known.size - size,
+            size,
+        )
+        new = sattr3(mode=known.mode, size=size, mtime=known.mtime, wrote=True, store=self._store.identity)
+        with self._mending(file, "size"):
+            await self.send(file, new, file.owner, known.ctime)
+            file.settle(file.changes)
+
+    async def _commit_recovered_writes(self, file: OpenFile, status: os.stat_result) -> None:
+        """Commit the writes that an earlier mount left uncommitted in the content file."""
+        log.warning("object %x: an earlier mount ended with an uncommitted write; recording it now", file.object)
+        file.note_change(file.owner, max(status.st_mtime_ns, file.known.mtime))
+        file.local.mended_from = file.known.size
+        with self._mending(file, "last write"):
+            await self.sync_before_growing(file)
+            await self._send_changes(file)
+            self._kernel.grew(file.object)
+
+    @contextmanager
+    def _mending(self, file: OpenFile, what: str) -> Iterator[None]:
+        """Wrap a commit that crash recovery makes.  If the replicas refuse it, log that instead of raising."""
+        file.local.mending = True
+        try:
+            yield
+        except (StatusError, OperationRefused) as error:  # This mount serves its local data, and retries later.
+            log.warning("object %x: recording its %s failed with %s", file.object, what, error)
+        finally:
+            file.local.mending = False
+        self._kernel.invalidate(file.object)
+
+    def opened(self, file: OpenFile, created: fattr3 | None = None) -> None:
+        if created is not None:
+            file.local.is_new = not file.local.loaded
+            file.local.loaded = True
+
+    # --- reading and writing ------------------------------------------------------------------------------------------
+
+    async def read(self, handle: Handle, offset: int, size: int) -> bytes:
+        file = handle.file
+        self._files.require_here(file)
+        if file.local.fd is None or not self._files.is_here(file.known):
+            return b""
+        if file.local.cutting:  # The new size may be visible before the thread has truncated the file.
+            size = min(size, max(0, file.size - offset))
+        try:
+            data = read_all(file.local.fd, size, offset, None if file.dirty or file.removed else file.known.size)
+        except OSError as error:
+            name_contents(error, file)
+            raise
+        if not handle.keeps_atime:
+            self._files.accessed(file.known)
+        return data
+
+    async def first_data(self, file: OpenFile, start: int, end: int) -> range:
+        fd = file.local.fd
+        if fd is not None and os.fstat(fd).st_size >= end:
+            try:
+                start = min(os.lseek(fd, start, os.SEEK_DATA), end)
+                return range(start, end if start == end else min(os.lseek(fd, start, os.SEEK_HOLE), end))
+            except OSError as error:
+                if error.errno == errno.ENXIO:
+                    return range(end, end)
+        return range(start, end)
+
+    def allocate(self, handle: Handle, mode: int, offset: int, length: int) -> bool:
+        self.write(handle, 0, b"")
+        fd = self._descriptor(handle.file)
+        forget_appends(fd)
+        self._store.freeing.with_room(_allocate, fd, mode, offset, length)
+        return True
+
+    def write(self, handle: Handle, offset: int, data: bytes, appends: bool = False) -> int:
+        return self._store.freeing.with_room(self._write, handle, offset, data, appends)
+
+    def _write(self, handle: Handle, offset: int, data: bytes, appends: bool) -> int:
+        file, size = handle.file, len(data)
+        self._files.require_here(file, to_change=True)
+        try:
+            is_new, fd = file.local.is_new, self._descriptor(file)
+            end = 0 if is_new else end_of(fd)
+            if appends and offset != end:
+                offset = end
+                self._kernel.misplaced(file)
+            if not (appends and file.dirty):
+                file.local.appended_from = offset if appends else None
+            if not (file.local.marked or file.removed or _shows_in_size(file, offset)):
+                mark(fd)
+                file.local.marked, file.local.cut = True, False
+            try:
+                write_all(fd, data, offset, end)
+                if offset > end and not data:
+                    os.ftruncate(fd, offset)
+                if offset < end:
+                    note_overwrite(fd, end, offset, data)
+                elif offset == end and not file.removed:
+                    note_append(fd, file.object, self._syncing.ends.setdefault(file.object, end), offset, data)
+            finally:
+                file.note_change(handle.credentials, self._files.now_ns())
+        except OSError as error:
+            name_contents(error, file)
+            raise
+        return size
+
+    def _descriptor(self, file: OpenFile, kept: int | None = None) -> int:
+        """Return a writable descriptor, creating the content file if necessary.  See :meth:`load` for ``kept``."""
+        if file.local.reads_only or (file.local.fd is None and not file.local.loaded):
+            self._open_to_change(file, kept)
+        if file.local.fd is None:
+            file.local.fd = self._store.create(file.object, is_new=file.local.is_new)
+            file.local.is_new = False
+            if file.removed:
+                self._files.detach(file.object)
+        file.local.loaded = True
+        if not file.removed:
+            self._syncing.changed(file.object)
+        return file.local.fd
+
+    def _open_to_change(self, file: OpenFile, kept: int | None) -> None:
+        """Open the content file for writing, if it exists.  Raise EROFS if the disk is still read-only."""
+        fd, found = self._open_contents(file)
+        if (fd is None and file.local.reads_only) or (fd is not None and self._store.reads_only(fd)):
+            if fd is not None:
+                os.close(fd)
+            raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+        if not file.local.loaded:
+            _require_whole(file, fd, found, kept)
+        file.local.close()
+        file.local.fd, file.local.reads_only, file.local.cut = fd, False, False
+        file.local.marked = fd is not None and found is not ContentState.AS_TOLD and is_marked(os.fstat(fd))
+
+    # --- committing and truncating ------------------------------------------------------------------------------------
+
+    async def send(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None = None) -> None:
+        asked = self._files.inodes.now()
+        file.local.commit_in_doubt = True
+        # Like ext4, sync early after a truncate-and-rewrite, because the old data is already gone.
+        if new.wrote and file.local.rewritten:
+            file.local.rewritten = False
+            self._syncing.soon(file.object)
+        if file.dirty and file.local.fd is not None:  # A later mtime on the replicas then shows a write elsewhere.
+            with suppress(OSError):
+                os.utime(file.local.fd, ns=(file.mtime, file.mtime))
+        setattr_, written = partial(self._setattr, file, new, who, guard), file.mtime
+        # Truncating the content file afterwards cannot be undone, so a shrinking SETATTR must not stay queued.
+        shrinks = new.size is not None and new.size < file.known.size
+        result = await (self._files.write_back.for_good(file.object, setattr_) if shrinks else setattr_())
+        if self._files.outlives(file, result.status):
+            return
+        if result.status == nfsstat3.NFS3ERR_REMOTE and file.dirty and file.local.appended_from is None:
+            log.error("object %x: its contents are now in another store; the writes made here are lost", file.object)
+        self._files.learn(result.obj_wcc.after, asked)
+        self._files.check(result.status, file.object)
+        file.local.commit_in_doubt = file.known.size != new.size
+        if file.known.mtime != written:
+            self._files.note_new_mtime(file.known)
+
+    async def _setattr(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None) -> SETATTR3res:
+        """Send a SETATTR.  In a copy of a folder, tag the file for the original, unless the caller sets the atime."""
+        if self._store.outdated.is_copy and new.atime in (None, atime := self._files.atime(file.object)):
+            tagged = self._store.outdated.tagged(file.known, None if new.atime is None else atime)
+            result = await self._service.setattr(who, file.object, new._replace(atime=tagged), guard)
+            if result.status is not nfsstat3.NFS3ERR_PERM:  # Only the owner's truncation may set the atime.
+                return result
+        return await self._service.setattr(who, file.object, new, guard)
+
+    async def sync(self, file: OpenFile) -> None:
+        fd, ctime = file.local.fd, file.known.ctime
+        if fd is None or file.removed:
+            return
+        size = size_of(fd)
+        try:
+            await self._syncing.sync(file.object, fd)
+            self._errors.require_saved(file.object)
+        except OSError as error:
+            name_contents(error, file)
+            if self.on_lost_writes is not None:  # NFS clients then resend their writes.
+                self.on_lost_writes()
+                self._errors.make_up(file.object, LocalLoss.ON_DISK)
+            raise
+        # Record the synced size only if the file did not change in the sync.
+        if (file.local.fd, file.known.ctime) == (fd, ctime):
+            stamp(fd, file.object, SyncStamp(min(size, size_of(fd)), ctime))
+
+    async def sync_before_growing(self, file: OpenFile) -> None:
+        """On an NFS server, sync before committing a size that was raised by truncate(2) or left by a crash."""
+        if self.on_lost_writes is not None:
+            await self.sync(file)
+
+    async def resize(self, file: OpenFile, new: sattr3, who: Credentials, granted: bool, guard: int | None) -> None:
+        """Resize the file.  Grow the content file before the SETATTR and shrink it after, so a refusal loses no data.
+
+        If the mount is killed in between, a mode bit on the content file (the truncation mark) makes the next open
+        finish the truncation.
+        """
+        size = new.size or 0
+        if size > 0:
+            self._files.require_here(file, to_change=True)
+            await self.load(file, kept=size)
+        async with file.lock:
+            if not self._files.is_here(file.known):
+                file.lose_contents()
+                self._store.discard(file.object)  # Any content file here predates the other client's takeover.
+            if size == 0 and not file.local.loaded and self._store.is_outdated(file.known):
+                # The old bytes must be neither committed nor opened, even if the truncation is refused.
+                await self._send_size(file, new, who, 0, granted, guard)
+                file.lose_contents()
+                self._store.discard(file.object)
+                self._store.outdated.forget(file.object)
+                return
+            if size == 0 and file.local.loaded and file.local.fd is None:
+                fd, before = None, 0
+            else:
+                fd = self._descriptor(file, kept=size)
+                before = end_of(fd)
+            if size < before:
+                await self._commit_before_shrinking(file, before)
+                fd = file.local.fd
+            changes = file.changes
+            if fd is not None and size > before:
+                os.ftruncate(fd, size)
+            with _cutting(file):
+                if (
+                    fd is not None
+                    and size < before <= file.known.size
+                    and not (file.dirty or file.local.marked or file.removed)
+                ):
+                    mark_cut(fd)
+                    file.local.cut = True
+                if file.removed:
+                    # Mark the content file dirty, because the file's removal may still be queued, and could be lost.
+                    if fd is not None and size < before:
+                        mark(fd)
+                        file.local.marked, file.local.cut = True, False
+                    file.note_change(who, self._files.now_ns())
+                else:
+                    await self._send_size(file, new, who, before, granted, guard)
+                # There is no descriptor if the contents are on another client's disk.
+                if file.local.fd is not None and size < before:
+                    await self._cut(file, file.local.fd, size, who)
+            file.settle(changes)
+            if 0 < size < before:  # Sync, because after a power cut a lost truncation would look like a lost rewrite.
+                with suppress(OSError):  # The truncation has succeeded, and the next fsync reports the error.
+                    await self.sync(file)
+
+    async def _commit_before_shrinking(self, file: OpenFile, size: int) -> None:
+        """Commit pending writes before shrinking, since recovery could not tell them from the truncated tail."""
+        if not (file.dirty or file.removed or file.local.cut) and (file.local.marked or size > file.known.size):
+            file.note_change(file.owner, self._files.now_ns())
+        if file.dirty:
+            await self.sync_before_growing(file)
+        with suppress(StatusError):  # The truncation may still succeed, and it supersedes those writes.
+            await self._send_changes(file)
+
+    async def _cut(self, file: OpenFile, fd: int, size: int, who: Credentials) -> None:
+        """Truncate the content file to the size just committed.  If that fails, mark the file dirty and raise."""
+        try:
+            if size_of(fd) > size:  # Processing the SETATTR reply may already have truncated it.
+                await self._store.freeing.now(shorten, fd, file.object, size, file.known.ctime)
+        except OSError:
+            file.note_change(who, self._files.now_ns())
+            raise
+        if not file.removed:
+            self._syncing.changed(file.object)
+            self._files.note_new_mtime(file.known)  # The kernel has just set it by a clock that may be wrong.
+        self._syncing.ends.pop(file.object, None)
+        if size == 0:
+            file.local.rewritten = True
+            self._errors.make_up(file.object, LocalLoss.ON_DISK)
+
+    async def _send_size(
+        self, file: OpenFile, new: sattr3, who: Credentials, before: int, granted: bool, guard: int | None
+    ) -> None:
+        """Send the SETATTR for a resize.  If it is refused, restore the content file to its size ``before``."""
+        if (new.size or 0) > file.known.size:
+            await self.sync_before_growing(file)
+        generation = file.known.generation if new.size else None
+        new = new._replace(store=self._store.identity, generation=generation)
+        try:
+            if granted:
+                await self._send_granted(file, new, who)
+            else:
+                await self.send(file, new, who, guard)
+        except StatusError:
+            if file.local.fd is not None and end_of(file.local.fd) > before:
+                os.ftruncate(file.local.fd, before)
+            if file.local.fd is not None and file.local.cut:
+                unmark(file.local.fd)
+                file.local.cut = False
+            raise
+
+
+@contextmanager
+def _cutting(file: OpenFile) -> Iterator[None]:
+    """Keep the SETATTR reply from truncating the content file in the request loop; the caller does it in a thread.
+
+    This has no effect while the outcome of an earlier truncation is unknown.
+    """
+    file.local.cutting, file.local.is_cut_due = not file.local.cut, False
+    try:
+        yield
+    finally:
+        file.local.cutting = False
+        if file.local.is_cut_due:  # The request may have been aborted before it truncated the content file.
+            file.catch_up()
+
+
+def _allocate(fd: int, mode: int, offset: int, length: int) -> None:
+    if getattr(_LIBC, "fallocate64", _LIBC.fallocate)(fd, mode, ctypes.c_int64(offset), ctypes.c_int64(length)):
+        if (code := ctypes.get_errno()) == errno.EOPNOTSUPP:
+            raise StatusError(nfsstat3.NFS3ERR_NOTSUPP)
+        raise OSError(code, os.strerror(code))
+
+
+def _require_whole(file: OpenFile, fd: int | None, found: ContentState, kept: int | None) -> None:
+    """Close a damaged or outdated content file and raise NFS3ERR_IO.  See :meth:`LocalContents.load` for ``kept``."""
+    if fd is not None and found is ContentState.OUTDATED and kept != (size := size_of(fd)):
+        os.close(fd)
+        log.error(
+            "contents of object %x are outdated: the file has changed since this folder was copied; "
+            "use the newer folder, or accept the old bytes: truncate -s %d FILE",
+            file.object,
+            size,
+        )
+        raise StatusError(nfsstat3.NFS3ERR_IO)
+    if found is not ContentState.DAMAGED or (kept is not None and kept <= size_of(fd)):
+        return
+    if fd is None:
+        log.error(
+            "contents of object %x (%d bytes) are missing from the contents folder: restore or truncate them",
+            file.object,
+            file.known.size,
+        )
+    else:
+        size = size_of(fd)
+        os.close(fd)
+        log.error(
+            "contents of object %x have %d bytes and had %d: the disk has lost the rest, or the folder is an old copy; "
+            "restore them, or keep what there is: truncate -s %d FILE",
+            file.object,
+            size,
+            file.known.size,
+            size,
+        )
+    raise StatusError(nfsstat3.NFS3ERR_IO)
+
+
+def _elsewhere(file: OpenFile) -> tuple[None, ContentState]:
+    return None, ContentState.DAMAGED if file.known.size else ContentState.AS_TOLD
+
+
+def _shows_in_size(file: OpenFile, offset: int) -> bool:
+    """Return whether a write at ``offset`` would be detectable after a crash from the file's size alone.
+
+    It would if it starts at or beyond the committed size, no SETATTR with a size is in doubt, and no truncation is
+    pending.
+    """
+    return not file.local.commit_in_doubt and not file.local.cut and offset >= file.known.size
+
+
+def name_contents(error: OSError, file: OpenFile) -> None:
+    """Set the error's filename to identify the object, so that the log shows which file was affected."""
+    error.filename = f"contents of object {file.object:x}"

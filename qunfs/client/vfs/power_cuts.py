@@ -1,0 +1,460 @@
+"""Detect which writes to a contents folder a power cut may have lost, and sync regularly to limit the loss.
+
+A running mount records in ``FOLDER/power.json`` the time of its last full sync, and an id of the kernel's page cache
+for that disk.  If the next mount finds a different cache id, writes after that time may have been lost.  Files are
+compared with the replicas only when they are used, so the time spans of past power cuts are kept.
+
+A power cut can also leave zeros in place of appended bytes.  For an append to a block that is already on disk, ext4
+saves the new size with its next journal commit, but the data up to half a minute later.  Such an append therefore
+records a *witness* in an extended attribute, which is saved together with the size.  The witness holds the start of the
+unsynced tail, and the position of a nonzero byte in it.
+"""
+
+import contextlib
+import ctypes
+import json
+import logging
+import os
+import struct
+import time
+import uuid
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import BinaryIO, Final, NamedTuple
+
+import trio
+
+from qunfs.base.paths import give_to_owner, read_small, replacing, sync_directory
+from qunfs.client.driver.nurseries import background
+from qunfs.client.driver.wall_clock import WALL
+from qunfs.client.vfs.background_free import NO_ROOM
+from qunfs.nfs.types import fattr3
+
+log = logging.getLogger(__name__)
+
+NAME: Final = "power.json"
+_FORMAT: Final = 1
+_SPANS_MAX: Final = 64
+_OPEN_END: Final = (1 << 63) - 1
+_RENAMING_NS: Final = 60_000_000_000
+"""Maximum time between writing ``power.json`` and renaming it into place."""
+TICK_NS: Final = 10_000_000
+"""Maximum difference between the timestamps that the kernel, this process and the replicas give to one event."""
+_FLUSH_NS: Final = 1_000_000_000
+"""Allowance for the queued updates that earlier releases sent after they had recorded a clean shutdown."""
+
+_WITNESS_NAME: Final = "user.tail"
+_WITNESS: Final = struct.Struct(">IqQH")
+"""Layout of the append witness: the xattr that reveals zeros left by a power cut.  It must fit in an inode.
+
+The fields are the low bits of the object id, the time, the start of the unsynced tail, and the position of a nonzero
+byte relative to that start.
+"""
+_OBJECT_MASK: Final = 0xFFFFFFFF
+_BLOCK: Final = 4096
+
+CHECKPOINT_S: Final = 30.0
+"""Seconds between full syncs.  The kernel would write the data about as soon, but a sync proves that it has."""
+_ONE_BY_ONE_MAX: Final = 32
+"""Maximum number of files and directories to fsync individually.
+
+Beyond it the whole file system is synced, which also waits for other programs' writes.
+"""
+_FILTERED_MAX: Final = 1024
+"""Maximum number of unsynced paths from which a directory's fsync picks its own.  Beyond it, syncing all is cheaper."""
+_EARLY_SYNC_PAUSE_S: Final = 0.02
+"""Pause between two background syncs of rewritten files, so that a loop of rewrites does not keep the disk busy."""
+
+Part = int | str
+"""Something to sync: the id of an object with a content file, or the path of a directory."""
+
+
+class PowerCutSpan(NamedTuple):
+    """The interval around a power cut in which writes may have been lost, in nanoseconds since the epoch."""
+
+    since: int
+    """Time of the last full sync before the power cut."""
+    until: int
+    """Time at which the folder was opened again after the power cut."""
+    saved: int
+    """Time of the last creation or removal of a content file that reached the disk, which saves those in order."""
+
+    def ended(self) -> "PowerCutSpan":
+        """Return the span with an open end set to now, unless the clock is still behind after the restart."""
+        now = time.time_ns()
+        return self._replace(until=now) if self.until == _OPEN_END and now > max(self.since, self.saved) else self
+
+
+class CopyTimes(NamedTuple):
+    """How recent a copy of a contents folder is, in nanoseconds since the epoch."""
+
+    complete: int
+    """Time up to which it has all writes, even if the copying took long."""
+    synced: int
+    """Time of the last full sync before ``power.json`` was copied."""
+    was_unmounted: bool
+    """True if the folder was not in use, so that it has no later write."""
+
+
+def boot_id() -> str:
+    """Return a UUID that changes when the machine restarts."""
+    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+
+
+def _cache_id(folder: Path) -> str:
+    """Return a UUID that changes whenever the kernel may have lost the folder's unsynced writes.
+
+    A disk can lose power while its machine keeps running.  It is then remounted, and ext4, XFS and F2FS create a new
+    directory in /sys/fs.  Unlike a mount id, that directory's inode number is the same in every container.
+    """
+    mounted: list[int] = []
+    with suppress(OSError):
+        device = folder.stat().st_dev
+        name = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").readlink().name
+        paths = [Path("/sys/fs", kind, name) for kind in ("ext4", "xfs", "f2fs")]
+        mounted = [path.stat().st_ino for path in paths if path.exists()]
+    return str(uuid.uuid5(uuid.NAMESPACE_OID, f"{boot_id()} {mounted}"))
+
+
+def is_copy(folder: Path) -> bool:
+    """Return whether a folder was copied since its last mount, judging by the inode number in ``power.json``."""
+    with suppress(OSError, ValueError, TypeError, LookupError):
+        note = json.loads(read_small(folder / NAME))
+        return bool(note["format"] == _FORMAT and note["inode"] != (folder / NAME).stat().st_ino)
+    return False
+
+
+class PowerCuts:
+    """The power cuts recorded in a contents folder's ``power.json``.  The caller must hold the folder's lock."""
+
+    def __init__(self, folder: Path) -> None:
+        self._path, self._cache = folder / NAME, _cache_id(folder)
+        self.spans: list[PowerCutSpan] = []
+        self.was_left_synced = False
+        """True if the previous mount is known to have shut down cleanly."""
+        self.is_new = False
+        """True if there has been a power cut since the previous mount started."""
+        self.copied: CopyTimes | None = None
+        """Set if the folder may have been copied or restored since the previous mount."""
+        self.earlier_release = 0
+        """When the previous mount last synced, if it ran a release that does not look for outdated contents."""
+        self._began = WALL.now()
+        try:
+            self._read()
+        except FileNotFoundError:
+            pass
+        except (OSError, ValueError, TypeError, LookupError) as error:
+            log.warning(
+                "%s cannot be read (%s): files cut short by a power cut will count as damaged",
+                os.path.realpath(self._path),
+                error,
+            )
+
+    def _read(self) -> None:
+        note = json.loads(read_small(self._path))
+        if note["format"] != _FORMAT:
+            raise ValueError("it was written by another release")
+        status = self._path.stat()
+        is_copied = note["inode"] != status.st_ino or status.st_ctime_ns > status.st_mtime_ns + _RENAMING_NS
+        is_clean = note["since"] is None
+        if "complete" in note:
+            complete, slack = int(note["complete"]) + TICK_NS, 0
+            # A restore in place may keep the inode number, but it cannot set a ctime.
+            is_touched = status.st_ctime_ns != status.st_mtime_ns or note["store"] != self._store_ctime()
+        else:
+            complete = self.earlier_release = (status.st_mtime_ns if is_clean else int(note["since"])) + TICK_NS
+            slack, is_touched = _FLUSH_NS, False
+        if is_copied or is_touched:
+            synced = complete if is_clean else int(note["since"]) + TICK_NS
+            self.copied = CopyTimes(complete, synced + slack, is_clean)
+        if is_copied:
+            return  # The folder was copied or restored, so a power cut does not explain missing writes.
+        spans = [PowerCutSpan(*map(int, each)) for each in note["cuts"]]
+        self.was_left_synced = note["since"] is None
+        if not self.was_left_synced and note["cache"] != self._cache:
+            saved = max((each.stat().st_mtime_ns for each in self._path.parent.glob("data/??")), default=0)
+            spans.append(PowerCutSpan(int(note["since"]), _OPEN_END, saved).ended())
+            self.is_new = True
+        self.spans = spans[-_SPANS_MAX:]
+
+    def _store_ctime(self) -> int:
+        with suppress(FileNotFoundError):
+            return self._path.with_name("store").stat().st_ctime_ns
+        return 0
+
+    def note(self, since: int | None) -> None:
+        """Record that writes after ``since`` may be unsynced, or a clean shutdown if it is None.  Raises OSError."""
+        self.spans = [span.ended() for span in self.spans]
+        try:
+            with replacing(self._path, "draft") as draft:
+                draft.unlink(missing_ok=True)
+                with draft.open("xb") as file:
+                    give_to_owner(draft)
+                    self._write(file, since)
+        except OSError as error:
+            if error.errno not in NO_ROOM or not self._path.exists():
+                raise
+            # With the old note, a move to a larger disk would make every file that has changed since seem outdated.
+            with open(os.open(self._path, os.O_WRONLY | os.O_NOFOLLOW), "wb") as file:
+                self._write(file, since)
+        os.utime(self._path, follow_symlinks=False)  # The rename has made the ctime differ from the mtime.
+        sync_directory(self._path.parent)
+
+    def _write(self, file: BinaryIO, since: int | None) -> None:
+        """Write and sync the note.  Spaces cover the rest of a longer one, so that one write replaces it."""
+        status = os.fstat(file.fileno())
+        note = {"format": _FORMAT, "inode": status.st_ino, "cache": self._cache, "since": since, "cuts": self.spans}
+        note |= {"complete": WALL.now() if since is None else self._began, "store": self._store_ctime()}
+        file.write(json.dumps(note).ljust(status.st_size - 1).encode() + b"\n")
+        file.flush()
+        os.fsync(file.fileno())
+
+    def striking(self, told: fattr3, contents: os.stat_result | None = None) -> list[PowerCutSpan]:
+        """Return the power cuts that may have affected a file: it changed shortly before, and its contents not since.
+
+        A rename moves the ctime out of the span and utimes(2) moves the mtime, so it is enough that any one timestamp
+        falls within the span.
+        """
+        times = (told.ctime, told.mtime) if contents is None else (told.ctime, told.mtime, contents.st_ctime_ns)
+        return [
+            span
+            for span in self.spans
+            if span.since <= told.ctime
+            and (contents is None or contents.st_ctime_ns < span.until)
+            and any(span.since <= each < span.until for each in times)
+        ]
+
+
+def note_overwrite(fd: int, end: int, offset: int, data: bytes) -> None:
+    """Remove the xattr that detects lost appends if an overwrite puts zeros near the end, which would look like one."""
+    if offset + len(data) > end - _BLOCK and 0 in data[max(end - _BLOCK - offset, 0) : end - offset]:
+        forget_appends(fd)
+
+
+def note_append(fd: int, obj: int, start: int, offset: int, data: bytes) -> None:
+    """Record a nonzero byte of data appended within the last synced block, so that its loss can be detected.
+
+    ``start`` is the size at the last sync.
+    """
+    left_in_block = start + -start % _BLOCK - offset
+    if left_in_block > 0 and offset >= start and (length := len(bytes(data[:left_in_block]).rstrip(b"\0"))):
+        with suppress(OSError):
+            os.setxattr(
+                fd, _WITNESS_NAME, _WITNESS.pack(obj & _OBJECT_MASK, WALL.now(), start, offset + length - 1 - start)
+            )
+
+
+def forget_appends(fd: int) -> None:
+    """Remove the xattr that detects lost appends, before a change such as a truncation makes it invalid."""
+    with suppress(OSError):
+        os.removexattr(fd, _WITNESS_NAME)
+
+
+def true_size(fd: int, obj: int, size: int, cuts: PowerCuts) -> int:
+    """Return a content file's size without the trailing zeros that a power cut left in place of an append."""
+    try:
+        owner, when, start, place = _WITNESS.unpack(os.getxattr(fd, _WITNESS_NAME))
+    except (OSError, struct.error):
+        return size
+    is_in_last_block = owner == obj & _OBJECT_MASK and place < size - start < _BLOCK
+    if not (is_in_last_block and any(span.since <= when < span.until for span in cuts.spans)):
+        return size
+    length = len(os.pread(fd, size - start, start).rstrip(b"\0"))
+    return start + length if length <= place else size
+
+
+class SyncTracker:
+    """The set of unsynced files and directories in one contents folder, and the tasks that sync them.
+
+    ``path_of`` maps an object id to the path of its content file.  ``before_note`` is called in a thread before
+    ``power.json`` is replaced, and can prevent that with an OSError.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        path_of: Callable[[int], str],
+        cuts: PowerCuts,
+        before_note: Callable[[], None] = lambda: None,
+    ) -> None:
+        self._folder, self._path_of, self._cuts, self._before_note = folder, path_of, cuts, before_note
+        self._has_ended = False
+        self._round = 0
+        self._unsynced: dict[Part, int] = {}
+        """Map from each unsynced file or directory to the number of syncs that had started before its last change."""
+        self.failed: Final[set[int]] = set()
+        """Objects for which fsync failed, so the disk has lost writes.  ``WriteErrors`` drains this set."""
+        self.ends: Final[dict[Part, int]] = {}
+        """Size at the last sync of each content file that has been appended to since."""
+        self._soon: set[int] = set()
+        self._woken = trio.Event()
+
+    def changed(self, part: Part) -> None:
+        """Mark a content file or directory as unsynced.  Call this with every change."""
+        self._unsynced[part] = self._round
+
+    def removed(self, obj: int) -> None:
+        self._unsynced.pop(obj, None)
+        self.ends.pop(obj, None)
+        self.failed.discard(obj)
+
+    def is_unsynced(self, obj: int) -> bool:
+        return obj in self._unsynced
+
+    def soon(self, obj: int) -> None:
+        """Schedule an immediate background sync of an object's content file."""
+        self._soon.add(obj)
+        self._woken.set()
+
+    async def sync(self, obj: int, fd: int) -> None:
+        """Sync a content file and its unsynced parent directories.  Raises OSError."""
+        folders = self._folders_of(obj)
+
+        def work() -> None:
+            self._fsync(obj, fd)
+            self._sync_each(folders)
+
+        await self._run_sync_round([obj, *folders], work)
+
+    async def sync_all(self, covers: Callable[[int], bool] = lambda _: True) -> None:
+        """Sync the content files for which ``covers`` is true.  Add those that fail to :attr:`failed`."""
+        parts = list(self._unsynced)
+        if len(parts) <= _FILTERED_MAX:
+            objects = [part for part in parts if isinstance(part, int) and covers(part)]
+            parts = list({part for obj in objects for part in (obj, *self._folders_of(obj))})
+        if parts:
+            await self._run_sync_round(parts, partial(self._sync_many, parts))
+
+    def _folders_of(self, obj: int) -> list[Part]:
+        folder = os.path.dirname(self._path_of(obj))
+        return [each for each in (folder, os.path.dirname(folder)) if each in self._unsynced]
+
+    async def _run_sync_round(self, parts: Collection[Part], work: Callable[[], None]) -> None:
+        """Run the sync ``work`` in a thread, then mark as synced those ``parts`` that did not change meanwhile."""
+        covered = self._round
+        self._round += 1
+        for part in parts:
+            self.ends.pop(part, None)
+        await trio.to_thread.run_sync(work)
+        for part in parts:
+            if self._unsynced.get(part, self._round) <= covered:
+                del self._unsynced[part]
+
+    # --- run in worker threads ----------------------------------------------------------------------------------------
+
+    def _fsync(self, obj: int, fd: int) -> None:
+        try:
+            os.fsync(fd)
+        except OSError as error:
+            log.error("object %x: the disk has lost writes to its contents: %s", obj, error.strerror)
+            self.failed.add(obj)
+            raise
+
+    def _sync_part(self, part: Part) -> None:
+        fd = os.open(part if isinstance(part, str) else self._path_of(part), os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            if isinstance(part, str):
+                os.fsync(fd)
+            else:
+                with contextlib.suppress(OSError):  # One failing file must not keep the others from being synced.
+                    self._fsync(part, fd)
+        finally:
+            os.close(fd)
+
+    def _sync_each(self, parts: Collection[Part]) -> None:
+        for part in parts:
+            try:
+                self._sync_part(part)
+            except FileNotFoundError:  # The file was removed meanwhile.
+                continue
+
+    def _sync_many(self, parts: Collection[Part]) -> None:
+        if len(parts) > _ONE_BY_ONE_MAX:
+            with contextlib.suppress(OSError):  # syncfs(2) does not say which file failed, so fall back to fsync.
+                _sync_file_system(self._folder)
+                return
+        self._sync_each(parts)
+
+    # --- background syncing -------------------------------------------------------------------------------------------
+
+    @contextlib.asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Sync regularly and keep ``power.json`` current for the duration of the block.  Sync everything on exit."""
+        with self._logging_failure():
+            await trio.to_thread.run_sync(self._begin)
+        try:
+            async with background() as nursery:
+                nursery.start_soon(regularly, self.checkpoint)
+                nursery.start_soon(self._sync_soon)
+                yield
+        finally:
+            with trio.CancelScope(shield=True):
+                await self.checkpoint(is_last=True)
+
+    def _begin(self) -> None:
+        if self._cuts.is_new:
+            log.warning("%s has lost power while it was in use: unsynced writes may be lost", self._folder.resolve())
+        if not self._cuts.was_left_synced:
+            if any((self._folder / "data").iterdir()):
+                _sync_file_system(self._folder)
+            # A new folder needs this sync, but its parent may be unreadable.
+            with contextlib.suppress(PermissionError):
+                sync_directory(self._folder / "..")
+        self._note(WALL.now())
+
+    def _note(self, since: int | None) -> None:
+        self._before_note()
+        self._cuts.note(since)
+        self._has_ended = since is None
+
+    def renew_end(self) -> None:
+        """Record a clean shutdown again, so that a copy does not seem to lack the queued updates sent since."""
+        if self._has_ended:
+            with self._logging_failure():
+                self._note(None)
+        self._has_ended = False
+
+    async def checkpoint(self, is_last: bool = False) -> None:
+        """Sync everything written so far, and record that in ``power.json``."""
+        now, parts = WALL.now(), list(self._unsynced)
+        if parts or is_last:
+            with self._logging_failure():
+                await self._run_sync_round(parts, partial(self._sync_many, parts))
+                await trio.to_thread.run_sync(self._note, None if is_last else now)
+
+    async def _sync_soon(self) -> None:
+        while True:
+            await self._woken.wait()
+            objects, self._soon, self._woken = self._soon, set(), trio.Event()
+            parts = {part for obj in objects for part in (obj, *self._folders_of(obj))}
+            with self._logging_failure():
+                await self._run_sync_round(parts, partial(self._sync_each, parts))
+            await trio.sleep(_EARLY_SYNC_PAUSE_S)
+
+    @contextlib.contextmanager
+    def _logging_failure(self) -> Iterator[None]:
+        """Log an OSError instead of raising it: the disk may be full, and deleting files requires a working mount."""
+        try:
+            yield
+        except OSError as error:
+            folder = self._folder.resolve()
+            log.warning("%s cannot be synced (%s): after a power cut, files may count as damaged", folder, error)
+
+
+async def regularly(job: Callable[[], Awaitable[None]]) -> None:
+    """Run a job every CHECKPOINT_S seconds until cancelled."""
+    while True:
+        await trio.sleep(CHECKPOINT_S)
+        await job()
+
+
+def _sync_file_system(folder: Path) -> None:
+    fd = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        if ctypes.CDLL(None, use_errno=True).syncfs(fd):
+            code = ctypes.get_errno()
+            raise OSError(code, os.strerror(code))
+    finally:
+        os.close(fd)

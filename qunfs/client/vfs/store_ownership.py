@@ -1,0 +1,169 @@
+"""Tie a contents folder to the one cluster that may use it, by recording the cluster's id in ``FOLDER/cluster.id``.
+
+A cluster that was loaded from a dump has the same object ids and store ids as the original cluster.  If the two shared
+a folder, each would delete and overwrite the other's file data.  A copy of the folder has its own data, so it is
+assigned to the first cluster that opens it.
+"""
+
+import contextlib
+import json
+import logging
+import re
+import shlex
+from pathlib import Path
+from typing import Final
+
+from qunfs.base.paths import OwnerRights, is_root_visiting, pinned, read_small, sync_directory
+from qunfs.client.vfs import journal, power_cuts
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.outdated_contents import OutdatedContents
+from qunfs.cluster import FILE_NAME, Cluster, keys, load
+from qunfs.protocol.model.errors import LocalError
+
+log = logging.getLogger(__name__)
+
+NAME: Final = "cluster.id"
+LOCK_CLIENTS: Final = "lock-clients.json"
+"""Name of the file in a contents folder where an NFS server lists the hosts that hold locks."""
+
+
+def open_folder(cluster: Cluster, folder: Path) -> ContentStore:
+    """Open or create a contents folder for this cluster.  Raises LocalError, also if another cluster owns it."""
+    with contextlib.suppress(OSError):  # Opening the folder reports what is wrong.
+        if is_root_visiting(cluster.directory):
+            _create_for_owner(cluster, folder)
+    return ContentStore(folder, lambda: _admit(cluster, folder))
+
+
+def _create_for_owner(cluster: Cluster, folder: Path) -> None:
+    """Create a missing folder as the owner of the cluster's directory, if it is to lie in one of that user's."""
+    above = next(path for path in folder.absolute().parents if path.exists())
+    with pinned(above) as held:
+        if held.stat().st_uid == cluster.directory.stat().st_uid:
+            with OwnerRights(held):
+                (held / folder.absolute().relative_to(above)).mkdir(parents=True)
+
+
+def is_own(cluster: Cluster, folder: Path) -> bool:
+    """Return whether the folder's ``cluster.id`` file names this cluster.  Raises LocalError."""
+    return (folder / NAME).exists() and _refusal_reason(cluster, folder) is None
+
+
+def shares_files(folder: Path) -> bool:
+    """Return whether a folder seems to share files with another through hard or symbolic links.  Raises OSError."""
+    return (folder / "store").is_symlink() or (folder / "store").stat().st_nlink > 1 or (folder / "data").is_symlink()
+
+
+def assign(cluster: Cluster, folder: Path) -> None:
+    """Record this cluster as the owner of a folder.  The caller must hold the folder's lock.  Raises OSError."""
+    keys.replace(folder / NAME, f"{cluster.identity.hex()}\n", 0o644)
+    if power_cuts.is_copy(folder):  # A copied power.json is invalid, and would let the next cluster take the folder.
+        OutdatedContents(folder, power_cuts.PowerCuts(folder)).save()
+        (folder / power_cuts.NAME).unlink()
+    sync_directory(folder)
+
+
+def require_no_ties(folder: Path) -> None:
+    """Check that a folder can be handed over to another cluster.
+
+    Raises LocalError if it shares files through links, holds unsent updates, or lists NFS clients with locks.  May also
+    raise OSError.
+    """
+    if shares_files(folder):
+        raise LocalError(f"{folder} may share its files with another folder, by links: hand over a copy (cp -aL)")
+    if journal.JournalFile(folder).backlog().entries:
+        raise LocalError(
+            f"{folder} holds unsent updates of its cluster: mount it there once and take a new dump, "
+            f"or remove {folder / journal.NAME} to discard them"
+        )
+    if _may_list_hosts(folder / LOCK_CLIENTS):
+        raise LocalError(
+            f"{folder} lists NFS clients that hold locks in its cluster, and a new server would have them reclaim "
+            f"those: unmount them first, or, in a copy, remove {folder / LOCK_CLIENTS}"
+        )
+
+
+def _may_list_hosts(path: Path) -> bool:
+    """Return whether the lock client file lists any NFS client, or exists but cannot be read."""
+    try:
+        found = json.loads(read_small(path))
+        return bool(found["hosts"] or found.get("clients"))
+    except FileNotFoundError:
+        return False
+    except (OSError, ValueError, TypeError, LookupError, RecursionError):
+        return True
+
+
+def _admit(cluster: Cluster, folder: Path) -> None:
+    """Raise LocalError unless this cluster may use the folder.  Take ownership of a new folder or an unused copy."""
+    if reason := _refusal_reason(cluster, folder):
+        try:
+            if _is_unused_copy(cluster, folder):
+                require_no_ties(folder)
+                assign(cluster, folder)
+                log.warning("%s is a copy of another cluster's folder, and belongs to this cluster now", folder)
+                return
+        except OSError as error:
+            raise LocalError(f"contents folder {folder} cannot be given to this cluster: {error.strerror}") from error
+        command = shlex.join(["qunfs", "handover", str(folder.resolve()), str(cluster.directory)])
+        raise LocalError(
+            f"contents folder {folder} {reason}: if it is a copy (cp -aL, see docs/guides/backup.md), "
+            f"or if no other cluster needs it any more: {command}"
+        )
+    if not (folder / NAME).exists():
+        try:
+            assign(cluster, folder)
+        except OSError as error:  # The disk may be full, and deleting files requires a working mount.
+            log.warning("%s cannot be written (%s): the next start tries again", folder / NAME, error.strerror)
+
+
+def _refusal_reason(cluster: Cluster, folder: Path) -> str | None:
+    """Return the reason why this cluster may not use the folder, or None if it may."""
+    try:
+        text = read_small(folder / NAME).strip()
+    except FileNotFoundError:
+        return _refusal_reason_without_id(cluster, folder)
+    except OSError as error:
+        raise LocalError(f"{folder / NAME} cannot be read: {error.strerror}; repair it, or move it away") from error
+    if not re.fullmatch(rb"[0-9a-f]{32}", text):
+        return f"has no known owner, because its file {NAME!r} is damaged"
+    if text.decode() != cluster.identity.hex():
+        return f"belongs to another cluster (identity {text.decode()})"
+    return None
+
+
+def _refusal_reason_without_id(cluster: Cluster, folder: Path) -> str | None:
+    """Check a folder without ``cluster.id``, as earlier releases left it, by its location or else by its age."""
+    store = (folder / "store").stat()  # This file is written only once, when the folder is first used.
+    if not store.st_size:
+        return None
+    is_older = store.st_mtime_ns < cluster.genesis.time_ns
+    if is_older and shares_files(folder):
+        return "is older than this cluster, and shares its files with another folder"
+    if enclosing := _enclosing_cluster(folder):
+        return None if _is_directory_of(cluster, enclosing) else f"belongs to another cluster ({enclosing})"
+    return "is older than this cluster" if is_older else None
+
+
+def _is_unused_copy(cluster: Cluster, folder: Path) -> bool:
+    """Return whether a folder is a never-mounted copy that is not at another cluster's default contents path."""
+    enclosing = _enclosing_cluster(folder)
+    return (
+        power_cuts.is_copy(folder)
+        and not folder.is_symlink()
+        and (enclosing is None or _is_directory_of(cluster, enclosing))
+    )
+
+
+def _enclosing_cluster(folder: Path) -> Path | None:
+    """Return the enclosing cluster directory if the folder is at ``CLUSTER/clients/NAME/contents``, or None."""
+    match folder.resolve().parts:
+        case (*above, "clients", _, "contents") if Path(*above, FILE_NAME).exists():
+            return Path(*above)
+    return None
+
+
+def _is_directory_of(cluster: Cluster, directory: Path) -> bool:
+    with contextlib.suppress(LocalError):
+        return load(directory).identity == cluster.identity
+    return False

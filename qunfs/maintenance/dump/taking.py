@@ -1,0 +1,70 @@
+"""Dump a namespace: read it, as a point-in-time view if possible, and write it to a file."""
+
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from itertools import groupby
+from typing import BinaryIO, Final
+from uuid import uuid4
+
+import trio
+
+from qunfs.maintenance.dump.copy import NamespaceCopy
+from qunfs.maintenance.dump.lines import EXTENSIONS_SINCE, Header
+from qunfs.maintenance.dump.writing import DumpStats, Writer
+from qunfs.maintenance.mirror.namespace import Mirror, MirrorClient
+from qunfs.protocol.model.change_feed_pages import ID_BYTES
+from qunfs.protocol.model.quorum import QuorumSystem
+
+STILL_S: Final = 30.0
+
+
+@dataclass(slots=True)
+class Dump:
+    """A job that dumps one namespace.  ``still_s`` is the timeout for getting a point-in-time view."""
+
+    core: MirrorClient
+    quorums: QuorumSystem
+    on_progress: Callable[[str], None]
+    still_s: float = STILL_S
+    key_fingerprint: bytes | None = None
+    """Fingerprint of the cluster's contents key."""
+
+    async def write(self, file: BinaryIO) -> DumpStats:
+        """Read the namespace and write the dump.  Raises OSError, and LocalError if the tree cannot be read."""
+        with NamespaceCopy(self.quorums.n) as copy:
+            with closing(Mirror(self.quorums, self.on_progress)) as mirror:
+                moment = await mirror.update(self.core, self.still_s)
+                set_aside = await fill_copy(copy, mirror, keeps_nameless=not moment)
+            written = await write_copy(copy, file, self.on_progress, moment, self.key_fingerprint)
+            written.set_aside = set_aside
+            return written
+
+
+async def fill_copy(copy: NamespaceCopy, mirror: Mirror, keeps_nameless: bool) -> int:
+    """Fill the database from which a dump is written with the rows of a mirror of the metadata.
+
+    With ``keeps_nameless``, link unreachable objects into a separate directory.  Return how many were linked there.
+    """
+    for count, (prefix, rows) in enumerate(groupby(mirror.rows(), key=lambda row: row[0][:ID_BYTES])):
+        copy.take_rows(int.from_bytes(prefix), ((key[ID_BYTES:], value) for key, value in rows))
+        if count % 1024 == 0:
+            await trio.lowlevel.checkpoint()
+    # These names are younger than the dump, so their absence is no fault.
+    for entry in mirror.unfollowed:
+        copy.rebind(entry.directory, entry.name, None)
+    if not keeps_nameless:
+        return 0
+    copy.excuse()
+    return copy.set_aside()
+
+
+async def write_copy(
+    copy: NamespaceCopy, file: BinaryIO, on_progress: Callable[[str], None], moment: bool, key_fingerprint: bytes | None
+) -> DumpStats:
+    """Write a copy of a namespace to a file as a new dump."""
+    made = datetime.now(UTC).isoformat(timespec="seconds")
+    protocol = EXTENSIONS_SINCE if copy.has_extensions() else 0
+    header = Header(uuid4().bytes, made, key_fingerprint if copy.has_roots() else None, protocol)
+    return await Writer(copy, file, on_progress, moment).write(header)

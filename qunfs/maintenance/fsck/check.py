@@ -1,0 +1,210 @@
+"""Run a file system check: list all objects, walk the tree, confirm suspected faults, and optionally repair them."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.maintenance.fsck.confirming import SecondWalk, confirmed
+from qunfs.maintenance.fsck.contents import ContentsCheck
+from qunfs.maintenance.fsck.fault_detection import suspicions
+from qunfs.maintenance.fsck.findings import FINDINGS_MAX, Fault, Kind, Report
+from qunfs.maintenance.fsck.repairing import Repairs
+from qunfs.maintenance.fsck.row_comparison import RowComparison
+from qunfs.maintenance.scan.histories import PATIENCE_S, Replicas
+from qunfs.maintenance.scan.lagging import LaggingReplicas, by_server
+from qunfs.maintenance.scan.namespace_database import ScanDatabase
+from qunfs.maintenance.scan.object_lists import EXAMPLES_MAX, Census
+from qunfs.maintenance.scan.replica_status import ReplicaStatus
+from qunfs.maintenance.scan.walk import Walk
+from qunfs.nfs.service import MetadataService
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.messages import StatusQuery, StatusReply
+from qunfs.protocol.model.operation import QueryUpdate
+from qunfs.protocol.model.quorum import QuorumSystem
+
+
+def _silent(_text: str) -> None:
+    """Show no progress."""
+
+
+_POLL_S: Final = 0.3
+
+
+@dataclass(slots=True)
+class Check:
+    """A consistency check of one namespace.
+
+    ``contents`` is the contents folder of the client that runs the check, or None to skip checking a folder.
+    """
+
+    core: QueryUpdate
+    replicas: Replicas
+    quorums: QuorumSystem
+    service: MetadataService
+    contents: Path | None = None
+    repair: bool = False
+    on_progress: Callable[[str], None] = _silent
+    open_folder: Callable[[Path], ContentStore] = ContentStore
+    on_contradiction: Callable[[int], None] = lambda _server: None
+    """Called with a replica's number as soon as it is proven to contradict the others."""
+
+    async def run(self) -> Report:
+        """Run the check, with repairs if ``repair`` is set.  Raise LocalError if too few replicas reply."""
+        report = Report()
+        census = Census(self.replicas, self.quorums, self.on_progress)
+        with ScanDatabase(self.quorums.n) as book:
+            # List the objects first, so that the walk reaches every listed object that is not removed meanwhile.
+            await census.take(book.note_listed)
+            walk = Walk(self.core, book, self.quorums.n, self.on_progress)
+            await walk.from_root()
+            await walk.from_ids(book.unreached())
+            await census.litter.mistyped(walk.mistyped, census.answering)
+            report.litter = census.litter.by_client()
+            report.directories, report.files, report.entries = book.counts()
+            report.lost_bytes = book.noted_files(FINDINGS_MAX)
+            if len(report.lost_bytes) == FINDINGS_MAX:
+                report.notes.append(f"only {FINDINGS_MAX} files with lost bytes are listed: check again afterwards")
+            await self._check_namespace(book, census, report)
+            await self._check_contents(book, report)
+            await self._compare_replicas(book, census, report)
+        return report
+
+    async def _check_namespace(self, book: ScanDatabase, census: Census, report: Report) -> None:
+        suspected = suspicions(book)
+        second = SecondWalk(self.core, self.quorums.n, self.on_progress)
+        faults = await confirmed(self.core, suspected) + await second.confirmed(book, suspected)
+        for fault in faults:
+            if not fault.path:
+                fault.path = book.path_of(fault.where, fault.name) if fault.where else book.path(fault.obj)
+        torn = book.number("SELECT count(*) FROM object WHERE torn")
+        if second.unsettled or torn:
+            report.notes.append(
+                f"{second.unsettled + torn} directories or objects kept changing and could not be checked: "
+                "check again under less load"
+            )
+        if second.unread:
+            them = "1 directory" if second.unread == 1 else f"{second.unread} directories"
+            they = "its" if second.unread == 1 else "their"
+            report.notes.append(f"{them} cannot be read: {they} entries cannot be checked")
+        if self.repair:
+            await Repairs(self.core, self.service, census.holders, self.on_progress).run(faults)
+        report.faults += faults
+        if any(len([fault for fault in suspected if fault.kind is kind]) == FINDINGS_MAX for kind in Kind):
+            report.notes.append(f"only the first {FINDINGS_MAX} faults of a kind are listed: check again afterwards")
+
+    async def _check_contents(self, book: ScanDatabase, report: Report) -> None:
+        if self.contents is None or not (self.contents / "store").exists():
+            report.notes.append("no contents folder to check")
+            return
+        self.on_progress(f"checking {self.contents}")
+        try:
+            check = ContentsCheck(self.contents, self.core, self.open_folder)
+        except LocalError as error:
+            report.notes.append(f"contents were not checked: {error}")
+            return
+        try:
+            faults = await check.faults(book)
+            if self.repair:
+                check.move_aside(faults)
+        finally:
+            check.close()
+        for fault in faults:
+            fault.path = fault.path or book.path(fault.obj)
+        for obj in check.shortened[:FINDINGS_MAX]:
+            report.notes.append(f"{book.path(obj)} has lost its last unsynced bytes in a power cut")
+        report.contents = check.files
+        report.faults += faults
+
+    async def _compare_replicas(self, book: ScanDatabase, census: Census, report: Report) -> None:
+        """Report replicas that lag or contradict the others.  With ``repair``, bring lagging ones up to date."""
+        report.replicas = census.states
+        for obj, server, text in await census.contradictions():
+            report.faults.append(Fault(Kind.REPLICA, obj, text=text, seen=(server,)))
+            self.on_contradiction(server)
+        await self._await_damaged_objects(census, report)
+        await self._compare_rows(book, census, report)
+        for server, why in sorted(census.failures.items()):
+            report.notes.append(f"replica {server} was left out: {why}")
+        for server in sorted(census.skipped):
+            report.notes.append(
+                f"replica {server} lists far more objects than the others (it holds abandoned records, or lies), "
+                "or was slow for a while: not all its objects were counted"
+            )
+        lagging = LaggingReplicas(self.core, self.replicas, self.quorums, census)
+        unseen = await self._report_possible_losses(book, lagging, census, report)
+        # Skip the objects whose newest version a quorum could miss: synchronising them would destroy that version.
+        due = await lagging.still(obj for obj in census.due if obj not in unseen)
+        before = by_server(due, self.quorums.n)
+        if self.repair and due:
+            due = await lagging.bring_up_to_date(due, self.on_progress)
+        for state, then, now in zip(census.states, before, by_server(due, self.quorums.n), strict=True):
+            state.due, state.synchronised = now, then - now
+            state.examples = [book.path(obj) for obj in census.examples[state.server]] if then else []
+        for finding in self.replicas.findings():
+            if finding.proof:
+                report.faults.append(Fault(Kind.REPLICA, 0, text=f"replica {finding.server}: {finding.text}"))
+            else:
+                report.notes.append(f"replica {finding.server} is under suspicion: {finding.text}")
+
+    async def _await_damaged_objects(self, census: Census, report: Report) -> None:
+        """Give the replicas time to fetch the damaged objects that the check has made them notice."""
+        until = trio.current_time() + PATIENCE_S
+        for server in census.answering:
+            while isinstance(reply := await self.replicas.ask(server, StatusQuery(), PATIENCE_S), StatusReply):
+                status = ReplicaStatus(reply.values)
+                if not status.count("damaged_objects"):
+                    if status.count("repairs_since_empty"):
+                        report.notes.append(f"replica {server} has repaired damaged data: check its disk")
+                    break
+                if trio.current_time() > until:
+                    report.notes.append(f"replica {server} has damaged data, see: qunfs status")
+                    break
+                self.on_progress(f"replica {server} is repairing damaged data")
+                await trio.sleep(_POLL_S)
+
+    async def _compare_rows(self, book: ScanDatabase, census: Census, report: Report) -> None:
+        differing: dict[tuple[int, int], None] = {}
+
+        def found(obj: int, server: int) -> None:
+            self.on_contradiction(server)
+            if len(differing) < FINDINGS_MAX:
+                differing[obj, server] = None
+
+        comparison = RowComparison(self.replicas, self.quorums, census.answering, found)
+        await comparison.run((obj for (obj,) in book.each("SELECT id FROM object ORDER BY id")), self.on_progress)
+        for obj, server in differing:
+            text = f"replica {server} has other data than the others; a bad disk can be the cause, see: qunfs status"
+            report.faults.append(Fault(Kind.REPLICA, obj, text=text, seen=(server,), path=book.path(obj)))
+        for server in sorted(set(census.answering) - comparison.servers):
+            report.notes.append(f"replica {server} did not send all its data, so that was not compared")
+
+    async def _report_possible_losses(
+        self, book: ScanDatabase, lagging: LaggingReplicas, census: Census, report: Report
+    ) -> set[int]:
+        """Report rebuilding replicas, and objects whose newest version may have been lost.
+
+        Return the ids of those objects.  For them, a quorum may return an older version than a client has already seen.
+        """
+        forgetful = 0
+        for server in range(self.quorums.n):
+            reply = None if server in census.failures else await self.replicas.ask(server, StatusQuery(), PATIENCE_S)
+            status = ReplicaStatus(reply.values) if isinstance(reply, StatusReply) else None
+            if status is None or status.has_lost_data(server):
+                forgetful |= 1 << server
+            if status is not None and not status.is_ready:
+                report.notes.append(
+                    f"replica {server} has lost its data and is still rebuilding: do not stop another replica"
+                )
+        unseen = await lagging.unseen(census.unseen, forgetful)
+        report.unseen = len(unseen)
+        if unseen:
+            some = ", ".join([book.path(obj) for obj in unseen[:EXAMPLES_MAX]])
+            report.notes.append(
+                f"objects whose newest version is on too few replicas to be read: {len(unseen)}, such as {some}; "
+                "a client was cut off when it changed them, or replicas have lost acknowledged updates"
+            )
+        return set(unseen)

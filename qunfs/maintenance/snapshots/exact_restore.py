@@ -1,0 +1,187 @@
+"""Exact restore: build the snapshot's tree beside the live one, swap the two, and keep the replaced tree."""
+
+import secrets
+import time
+from collections.abc import Collection, Iterable, Mapping
+from functools import partial
+from typing import Final
+
+from qunfs.maintenance.dump.lines import ObjectMetadata
+from qunfs.maintenance.mirror.namespace import is_local
+from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.maintenance.snapshots.restoring import DRAFT, Destination, Restore
+from qunfs.maintenance.snapshots.tree_diff import Change, ObjectError, Pair, Path, list_directory, pairs, path_text
+from qunfs.nfs.types import RENAME_EXCHANGE, RENAME_NOREPLACE, ftype3, nfsstat3, sattr3
+from qunfs.objects.codes import NAME_MAX
+from qunfs.objects.ids import ROOT, is_directory
+from qunfs.protocol.model.errors import LocalError
+
+KEPT: Final = b".replaced-"
+_KEPT_MODE: Final = 0o700
+_LACKS_CONTENTS: Final = "the snapshot lacks its contents, so it is left as it is"
+
+
+class ExactRestore(Restore):
+    """A restore that makes a path identical to the snapshot, instead of merging into the existing files."""
+
+    mounted: Collection[int] = ()
+    """Ids of mounted directories.  A mount would follow a moved directory, so only their entries are swapped."""
+    _replaced: Destination | None = None
+    _staying: Mapping[Path, Collection[bytes]] = {}
+    """Map from the path of each directory that must keep its id to the names of the earlier backups in it."""
+    _spared: dict[str, int]
+    """Map from path to the live file that stays there, because the snapshot lacks its contents."""
+    _is_exact = True
+
+    def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:
+        self._staying, self._spared = self._find_staying(target, old, there), {}
+        for change in found:
+            if change.kind == "added" and self._is_in_backup(change.path):
+                continue
+            if there and not self._is_in_place:
+                raise LocalError(f"{path_text(target)} exists; with --exact, --to needs a new path")
+            self.done.plan.add({"removed": "restore", "changed": "replace", "added": "remove"}[change.kind], change)
+        for a, b in pairs(self._old, self._live, (old, there), names := list(target)):
+            was, now = self._old.item(a), self._live.item(b)
+            is_lost = was and now and (is_local(was.attributes) or (a in self._damaged and was.target != now.target))
+            if is_lost and b and now and now.attributes.type == ftype3.NF3REG:
+                self._spared[path_text(names)], self.done.reasons[path_text(names)] = b, _LACKS_CONTENTS
+            if self._live.is_volume(b) and self._moves_aside(tuple(names)):
+                self.done.reasons[path_text(names)] = "the snapshot lacks this volume, so it is in the replaced tree"
+        self._links.clear()  # These hard links point into the tree that will be replaced.
+
+    def _is_merged(self, path: Path) -> bool:
+        return tuple(path) in self._staying
+
+    def _is_unchanged(self) -> bool:
+        return not self.done.plan.names and self._live.is_complete()
+
+    def _find_staying(self, target: Path, old: int, there: int | None) -> dict[Path, set[bytes]]:
+        """Find the directories that clients hold by id: the root or a mounted target, volumes, and those above them."""
+        staying: dict[Path, set[bytes]] = {}
+        along: list[Pair] = []
+        for a, b in pairs(self._old, self._live, (old, there), names := list(target)):
+            along[len(names) - len(target) :] = [(a, b)]
+            is_held = b == there and is_directory(old) and (b in (ROOT, *self.mounted) or self._live.is_volume(b))
+            if is_held or (is_directory(b or 0) and self._live.is_volume(b) and self._old.is_volume(a)):
+                for depth, (was, now) in enumerate(along, len(target)):
+                    if was and (path := tuple(names[:depth])) not in staying:
+                        staying[path] = {name for name, obj in self._live.entries(now) if self._is_kept(was, name, obj)}
+        return staying
+
+    def _is_in_backup(self, path: Path) -> bool:
+        """Return whether a path lies in the backup of an earlier exact restore."""
+        backups = [(depth, name) for depth, name in enumerate(path) if name.startswith(KEPT)]
+        return any(name in self._staying.get(tuple(path[:depth]), ()) for depth, name in backups)
+
+    def _moves_aside(self, path: Path) -> bool:
+        """Return whether the live directory at a path is in use and will become part of a backup."""
+        stays = path in self._staying or self._is_in_backup(path) or self._is_unchanged()
+        return not (stays or any(name.startswith(DRAFT) for name in path))
+
+    async def _restore(self, old: int, place: Destination) -> None:
+        if not place.there or self._is_unchanged():
+            await super()._restore(old, place)
+        elif self._text(place) in self._spared:
+            self._skip(place, _LACKS_CONTENTS)
+        elif self._staying:
+            await self._swap_entries(old, place.there, place, min(self._staying, key=len))
+        else:
+            self._replaced = place._replace(there=None)
+            await super()._restore(old, self._replaced)
+
+    async def _restore_name(self, old: int, item: ObjectMetadata, place: Destination) -> None:
+        live = self._spared.get(self._text(place)) if self._spared else None
+        if live and (place.there or not (await self._service.link(SUPERUSER, live, place.where, place.name)).status):
+            self._skip(place, _LACKS_CONTENTS)
+        else:
+            await super()._restore_name(old, item, place)
+
+    async def _name(self, old: int, place: Destination, flags: int) -> None:
+        if place != self._replaced:
+            await super()._name(old, place, flags)
+            return
+        # Rename the restored tree from its staging name before the swap.  If live files ever had a staging name, a
+        # rerun would overwrite them.
+        draft, kept = place._replace(name=self._draft(old)), await self._name_to_keep(place.where, place.name)
+        await self._move(draft, kept)
+        if (status := await self._rename(kept, place, RENAME_EXCHANGE, live=place)) is not nfsstat3.NFS3_OK:
+            await self._move(kept, draft)
+            raise LocalError(f"{self._text(place)}: {status.name}; move it away, and run this again")
+        self.done.replaced, self.done.kept = 1, self._text(kept)
+
+    async def _swap_entries(self, old: int, top: int, place: Destination, path: Path) -> None:
+        """Replace the entries of the directory ``top``, which itself must stay in place.
+
+        All live entries move out before any restored one moves in, so that old and new files never mix.  Subdirectories
+        that must stay in place too get their own backups.
+        """
+        draft = Destination(top, self._draft(old))
+        built = await self._draft_directory(old, draft)
+        self._path.append(place.name)
+        remaining = {draft.name, *self._staying[path]}
+        for name, obj in self._old.entries(old):
+            with self._reporting(Destination(top, name)):
+                if (*path, name) in self._staying and (live := self._live.child(top, name)):
+                    remaining.add(name)
+                    await self._swap_entries(obj, live, Destination(top, name, live), (*path, name))
+                else:
+                    remaining.add(name)  # If this name cannot be built, the live one stays.
+                    await super()._restore(obj, Destination(built, name, self._live.child(built, name)))
+                    remaining.remove(name)
+        names = await list_directory(self._service, top)
+        if going := [name for name in names if name not in remaining]:
+            kept, now = await self._name_to_keep(top, b""), self._live.item(top)
+            owner = self._item(old).attributes.uid  # A different current owner may be an intruder.
+            private = sattr3(mode=_KEPT_MODE, uid=owner if now and now.attributes.uid == owner else None)
+            aside = self._made(await self._make_private(kept, private), kept)
+            self.done.also_kept += filter(None, [self.done.kept])
+            self.done.kept = self._text(kept)
+            for name in going:
+                with self._reporting(Destination(top, name)):
+                    await self._move(Destination(top, name), Destination(aside, name))
+        for name in await list_directory(self._service, built):
+            with self._reporting(Destination(top, name)):
+                await self._move(Destination(built, name), Destination(top, name))
+        with self._reporting(draft):
+            self._check((await self._service.rmdir(SUPERUSER, top, draft.name)).status, draft)
+        await self._finish_directory(old, top, place)
+
+    def _may_link(self, old: int) -> bool:
+        """Return whether to reuse the live file, which is done only to keep hard links from outside the tree."""
+        return self._old.has_other_names(old) and self._live.has_other_names(old)
+
+    def _is_kept(self, old: int, name: bytes, obj: int) -> bool:
+        """Return whether an entry is the backup directory of an earlier exact restore.
+
+        Any user can create such a name, so the owner and mode are checked too.
+        """
+        if not name.startswith(KEPT) or self._old.child(old, name) or not (item := self._live.item(obj)):
+            return False
+        owners = (SUPERUSER.uid, self._item(old).attributes.uid)
+        return is_directory(obj) and item.attributes.mode & 0o777 == _KEPT_MODE and item.attributes.uid in owners
+
+    async def _name_to_keep(self, where: int, name: bytes) -> Destination:
+        """Return an unused, timestamped name under which to keep the replaced files."""
+        suffix = stamp = KEPT + time.strftime("%Y%m%d-%H%M%S").encode()
+        while (await self._service.find(SUPERUSER, where, kept := name[: NAME_MAX - len(suffix)] + suffix)).object:
+            suffix = stamp + b"-" + secrets.token_hex(2).encode()
+        return Destination(where, kept)
+
+    async def _move(self, source: Destination, to: Destination) -> None:
+        self._check(await self._rename(source, to, RENAME_NOREPLACE, live=source), source)
+
+    async def _rename(self, source: Destination, to: Destination, flags: int, live: Destination) -> nfsstat3:
+        """Rename, even if the file at ``live`` is marked as having lost bytes.  It gets its mark back afterwards."""
+        rename = partial(self._service.rename, SUPERUSER, source.where, source.name, to.where, to.name, flags)
+        if (status := (await rename()).status) is nfsstat3.NFS3_OK:
+            return status
+        found = (await self._service.lookup(SUPERUSER, live.where, live.name)).obj_attributes
+        if not found or not found.loss:
+            return status
+        await self._service.note(SUPERUSER, found.fileid, loss=0)
+        status = (await rename()).status
+        await self._service.note(SUPERUSER, found.fileid, loss=found.loss, author=found.rdev[0] >> 8)
+        if status is not nfsstat3.NFS3_OK:  # A new mark can look like a full disk.
+            raise ObjectError(f"{self._text(live)}: {status.name}; stop whatever writes to it, and run this again")
+        return status

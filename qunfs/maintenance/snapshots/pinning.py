@@ -1,0 +1,140 @@
+"""Pin blocks and add snapshots to the block servers' catalogs, for both taking and scrubbing snapshots.
+
+A *drop* is an operator's order in cluster.toml to delete snapshots before they expire.
+"""
+
+from collections.abc import Collection, Container, Sequence
+from typing import Final
+
+from qunfs.cluster import FILE_NAME
+from qunfs.cluster.times import time_text
+from qunfs.maintenance.upkeep.garbage_collection import require_right_clock
+from qunfs.maintenance.upkeep.server_group import BlockCopies, BlockServerGroup
+from qunfs.net.blocks import placing
+from qunfs.net.blocks.messages import StoreHealth
+from qunfs.protocol.model.errors import LocalError
+
+
+def pin_margin_s(keep_s: float) -> int:
+    """Return how long a snapshot's pins outlast it, so that the next snapshots can rely on them.
+
+    This is an eighth of ``keep_s`` in whole hours, and at most a day.
+    """
+    return 3600 * min(max(0, int(keep_s) // (8 * 3600)), 24)
+
+
+class SnapshotPinner:
+    """A helper that pins blocks and registers snapshots at all block servers.
+
+    Methods exclude servers that refuse, and raise LocalError when too few remain.
+    """
+
+    def __init__(self, holders: BlockServerGroup, retain: bool = False, everywhere: bool = False) -> None:
+        self._holders, self._blocks, self._retain = holders, holders.blocks, retain
+        self._everywhere = everywhere or retain  # RETAIN also protects each server's catalog rows.
+        self.conditions: Final[dict[int, StoreHealth]] = {}
+        self._drop_version = holders.blocks.cluster.snapshots.drop_version
+        self._short: set[bytes] = set()
+
+    async def begin(self) -> None:
+        """Fetch each server's status.  A server that drops snapshots after this call will refuse :meth:`enter`."""
+
+        async def ask(server: int) -> None:
+            self.conditions[server] = await self._blocks.condition(server)
+
+        await self._holders.each(ask)
+
+    async def begin_checked(self, keep_s: float = 0.0) -> None:
+        """Fetch each server's status, and exclude servers with a wrong clock or a pending drop of snapshots.
+
+        Raise LocalError if ``keep_s`` exceeds the cluster's ``keep_max``.
+        """
+        if keep_s > (keep_max_s := self._blocks.cluster.times.keep_max_s):
+            remedy = f"to allow more: qunfs snapshot schedule DIR --keep-max {time_text(keep_s)}"
+            raise LocalError(f"block servers keep a snapshot for {time_text(keep_max_s)} at most; {remedy}")
+
+        async def ask(server: int) -> None:
+            require_right_clock((condition := await self._blocks.condition(server)).now_ns)
+            self.conditions[server] = condition
+
+        await self._holders.each(ask)
+        self.leave_out_those_yet_to_drop()
+
+    async def require_no_drop(self) -> None:
+        """Raise LocalError if more than b servers have dropped snapshots since :meth:`begin`."""
+        since = SnapshotPinner(self._holders)
+        await since.begin()
+        dropping = [s for s, now in since.conditions.items() if now.dropped != self.conditions.get(s, now).dropped]
+        if len(dropping) > self._holders.quorums.b:
+            raise LocalError("snapshots were dropped meanwhile; run this again")
+
+    def leave_out_those_yet_to_drop(self) -> None:
+        """Exclude servers whose cluster.toml lacks the latest order to drop snapshots.
+
+        Such servers still list the dropped snapshots, and will cancel new pins too when they get the order.
+        """
+        for server, condition in self.conditions.items():
+            if condition.dropped < self._blocks.cluster.snapshots.drop_version:
+                self._holders.exclude(server, f"it has yet to drop snapshots: bring it the newest {FILE_NAME}")
+        self._holders.require_enough()
+
+    async def _admit(self, server: int) -> None:
+        """Fetch the status of a server that was away at the start.  Raise OSError if it cannot take part."""
+        if server not in self.conditions:
+            require_right_clock((condition := await self._blocks.condition(server)).now_ns)
+            if condition.dropped != self._drop_version:
+                raise OSError(f"its {FILE_NAME} and this machine's differ in which snapshots are dropped")
+            self.conditions[server] = condition
+
+    async def pin(self, names: Sequence[bytes], until_ns: int, suspects: Collection[int] = ()) -> list[BlockCopies]:
+        """Pin up to NAMES_MAX blocks until ``until_ns``, and return which servers have pinned each one.
+
+        If all preferred servers pin a block, and none is among the ``suspects``, the other servers are not asked, so
+        that their pins can expire.  With ``everywhere`` or ``retain``, all servers are asked.
+        """
+        homes = {name: placing.preferred(self._holders.quorums, name) for name in names}
+        found: dict[bytes, set[int]] = {name: set() for name in names}
+
+        async def ask(server: int, share: list[bytes]) -> None:
+            await self._admit(server)
+            try:
+                pinned = await self._blocks.pin(server, share, until_ns, self._retain)
+            except PermissionError:  # A server also forbids a date that is beyond keep_max by its own clock.
+                require_right_clock((await self._blocks.condition(server)).now_ns)
+                raise
+            for name, has in zip(share, pinned, strict=True):
+                if has:
+                    found[name].add(server)
+
+        # A server spares only the blocks that it lacked at the last PIN, so each PIN names all that are still short.
+        everywhere = homes if self._everywhere else self._short
+        await self._holders.each(lambda s: ask(s, [n for n in homes if s in homes[n] or n in everywhere]), 1.0)
+        self._short = {name for name in homes if not homes[name] <= found[name].difference(suspects)}
+        if self._short:
+            await self._holders.each(lambda server: ask(server, sorted(self._short)))
+        self._holders.require_enough()
+        return [BlockCopies(name, found[name]) for name in names]
+
+    def is_safe(self, copies: BlockCopies) -> bool:
+        """Return whether more than t servers have pinned a block, so that at least one of them is not faulty."""
+        return len(copies.servers) > self._holders.quorums.t
+
+    async def enter(self, name: bytes, sealed: bytes, until_ns: int, at: Container[int], is_copy: bool) -> set[int]:
+        """Store and pin a snapshot's header block at the servers in ``at``, and add the snapshot to their catalogs.
+
+        Return the servers that refuse to list it.
+        """
+        refusing = set()
+
+        async def ask(server: int) -> None:
+            if server not in at:
+                return
+            await self._admit(server)
+            if await self._blocks.pin(server, [name], until_ns) != [True]:
+                await self._blocks.put_to(server, {name: sealed})
+                await self._blocks.pin(server, [name], until_ns)
+            if not await self._blocks.enter(server, name, until_ns, self.conditions[server].dropped, is_copy):
+                refusing.add(server)
+
+        await self._holders.each(ask, allowed_s=1.0)
+        return refusing

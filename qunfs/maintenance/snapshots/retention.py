@@ -1,0 +1,64 @@
+"""Extend a snapshot's expiry date, or prepare to drop the oldest snapshots (docs/internals/snapshots.md)."""
+
+import time
+from collections.abc import Container
+
+from qunfs.maintenance.snapshots.catalog import Catalog, Snapshot
+from qunfs.maintenance.snapshots.pinning import SnapshotPinner
+from qunfs.maintenance.snapshots.scrubbing import pin_snapshots
+from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
+from qunfs.maintenance.upkeep.server_group import BlockServerGroup
+from qunfs.net.blocks.names import HOLE
+from qunfs.protocol.model.errors import LocalError
+
+
+async def prolong(survey: ReferenceScan, snapshot: Snapshot, keep_s: float) -> tuple[Snapshot, bool]:
+    """Keep a snapshot for at least ``keep_s`` seconds from now.
+
+    Return the updated snapshot and whether it is damaged.  Raises LocalError.
+    """
+    holders, name = survey.holders, snapshot.listing.name
+    keeper, keep_max_s = await _begin(holders, keep_s), holders.blocks.cluster.times.keep_max_s
+    until_ns = max(snapshot.until_ns, (now_ns := time.time_ns()) + int(keep_s * 1e9))
+    longer = snapshot._replace(listing=snapshot.listing._replace(until_ns=until_ns))
+    done = await pin_snapshots(survey, keeper, [longer])
+    (head,) = await holders.read([name])
+    if head.sealed is None or name not in [one.name for one in await Catalog(holders, survey.seal).listings()]:
+        raise LocalError(f"snapshot {snapshot} has expired or was dropped meanwhile")
+    granted_ns = min(until_ns, now_ns + int(keep_max_s * 1e9))  # keep_max may have been lowered.
+    for server in await keeper.enter(name, bytes(head.sealed), granted_ns, range(holders.quorums.n), is_copy=True):
+        holders.exclude(server, "its catalog is full, or it has dropped snapshots meanwhile")
+    holders.require_enough()
+    return longer, bool(done.damaged_snapshots)
+
+
+async def prepare_drop(survey: ReferenceScan, going: Container[bytes]) -> tuple[int, ...]:
+    """Exempt the blocks of all other snapshots from the coming drop of those whose header blocks are in ``going``.
+
+    This sends RETAIN.  Return the cutoff time for the drop order by each server's own clock, or 0 for an excluded
+    server.  Raises LocalError.
+    """
+    holders, catalog = survey.holders, Catalog(survey.holders, survey.seal)
+    keeper = await _begin(holders, retain=True)
+    await keeper.pin([HOLE], 0)  # Send one RETAIN even if no snapshot stays, or the servers would keep all pins.
+    found = await catalog.snapshots()
+    done = await pin_snapshots(survey, keeper, [one for one in found if one.listing.name not in going])
+    if holders.left_out and (done.damaged_snapshots or catalog.headless):
+        raise LocalError(f"a snapshot lacks blocks that absent servers may have ({holders.reasons()}); start them")
+    for server, why in list(holders.left_out.items()):  # One that was taken back has missed a RETAIN.
+        holders.exclude(server, why)
+    holders.require_enough()
+    known, window_ns = {one.listing.name for one in found}, holders.blocks.cluster.limits.client_time_window_ns
+
+    def began_ns(server: int) -> int:
+        """Return a server's cutoff time, moved back before any recent snapshot that may still be in progress."""
+        now_ns, rows = keeper.conditions[server].now_ns, catalog.rows[server]
+        return min([now_ns, *(row.at_ns for row in rows if row.head not in known and row.at_ns > now_ns - window_ns)])
+
+    return tuple(0 if server in holders.left_out else began_ns(server) for server in range(holders.quorums.n))
+
+
+async def _begin(holders: BlockServerGroup, keep_s: float = 0.0, retain: bool = False) -> SnapshotPinner:
+    # Extend the surplus pins too: a drop of recent snapshots would end the younger pins that have replaced them.
+    await (keeper := SnapshotPinner(holders, retain, everywhere=True)).begin_checked(keep_s)
+    return keeper

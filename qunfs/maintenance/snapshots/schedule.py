@@ -1,0 +1,66 @@
+"""Decide when a scheduled snapshot is due, and when one was missed.  Periods count from the Unix epoch."""
+
+import math
+from collections.abc import Sequence
+from typing import Final
+
+from qunfs.cluster import Cluster
+from qunfs.maintenance.scan.walk import SUPERUSER, replies
+from qunfs.maintenance.snapshots.catalog import Snapshot
+from qunfs.maintenance.upkeep import schedule as upkeep
+from qunfs.nfs.calls import query_call
+from qunfs.objects.ids import ROOT
+from qunfs.objects.state import ATTRIBUTES_ROW, DIRECTORY_ROW, FIRST_COOKIE, unpack_header
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import QueryUpdate
+
+JOB: Final = "snapshot"
+_MISSED_PERIODS: Final = 3
+_FIRST_WITHIN_S: Final = 3600.0
+
+
+def period_s(cluster: Cluster) -> float:
+    """Return the shortest interval in the snapshot schedule, or infinity if there is no schedule."""
+    rules = cluster.snapshots.schedule if cluster.replicates_contents else ()
+    return min((rule.every_s for rule in rules), default=math.inf)
+
+
+def period_of(cluster: Cluster, job: str) -> float:
+    """Return the interval in seconds between runs of an upkeep job, including the snapshot job."""
+    return period_s(cluster) if job == JOB else upkeep.period_s(cluster, job)
+
+
+def due_keep_s(cluster: Cluster, own: Sequence[Snapshot], now: float) -> float:
+    """Return the retention time for a snapshot taken now, or 0 if none is due.
+
+    Only this client's ``own`` snapshots count, or another client could suppress the schedule with forged ones.  Their
+    times come from their header blocks, because a lying server can shift the listed time of a snapshot that few servers
+    list.
+    """
+
+    def is_served(every_s: float, keep_s: float) -> bool:
+        return any(one.head.keep_s >= keep_s and one.claimed_ns / 1e9 // every_s == now // every_s for one in own)
+
+    keep_max_s = cluster.times.keep_max_s
+    rules = [(rule.every_s, min(rule.keep_s, keep_max_s)) for rule in cluster.snapshots.schedule]
+    return max((keep_s for every_s, keep_s in rules if not is_served(every_s, keep_s)), default=0.0)
+
+
+async def has_never_had_files(core: QueryUpdate) -> bool:
+    """Return whether the root never had an entry, as in a new cluster or after all replicas have lost their data."""
+    (top,) = await replies(core, [query_call(SUPERUSER, "fsck.rows", ROOT, (ATTRIBUTES_ROW, 1))])
+    if top is None or not top.ok:
+        raise LocalError("the root directory cannot be read: see qunfs fsck")
+    header = dict(top.result[0]).get(DIRECTORY_ROW)
+    return header is not None and unpack_header(header).next_cookie == FIRST_COOKIE
+
+
+def changed_at(cluster: Cluster) -> float:
+    """Return the modification time of the local cluster.toml.  The schedule has applied at least since then."""
+    return 0.0 if cluster.stamp is None else cluster.stamp[-1] / 1e9
+
+
+def is_missed(cluster: Cluster, newest_s: float, now: float, up_s: float) -> bool:
+    """Return whether three periods have passed without a snapshot, although upkeep has had time to take one."""
+    within_s = _MISSED_PERIODS * period_s(cluster)
+    return now > newest_s + within_s and min(up_s, abs(now - changed_at(cluster))) > min(within_s, _FIRST_WITHIN_S)

@@ -1,0 +1,60 @@
+"""Check, before a restore, that files will end up in their own volume or in the one that ``--to`` names.
+
+A path does not identify a volume: volumes can be renamed, and their paths can be given to other parties.
+"""
+
+from collections.abc import Callable
+
+from qunfs.maintenance.scan.walk import SUPERUSER, attributes_in, replies
+from qunfs.maintenance.snapshots.tree_diff import Path, SubtreeCopy, changes, pairs, path_text
+from qunfs.nfs.calls import query_call
+from qunfs.objects.ids import is_directory
+from qunfs.protocol.model.errors import LocalError
+
+
+async def check_volumes(
+    old: SubtreeCopy,
+    live: SubtreeCopy,
+    path: Path,
+    to: Path | None,
+    ids: tuple[list[int], list[int]],
+    is_merged: Callable[[Path], bool],
+) -> None:
+    """Raise LocalError if a volume has moved, or if a directory that will receive files lies in another volume.
+
+    ``ids`` holds the snapshot's ids along ``path``, and the live ids along the target as far as it exists.
+    ``is_merged`` tells whether the live directory at a path receives files, rather than being replaced.
+    """
+    (along, found), target = ids, path if to is None else to
+    named = None if to is None else await _volume_of(live, [*filter(is_directory, found)][-1])
+
+    async def check(a: int, b: int | None, names: Path, must_stay: bool, must_match: bool) -> None:
+        home, text = await _volume_of(old, a), path_text(names)
+        if must_stay and home == a != b and await _volume_of(live, a) == a:
+            why = f"the snapshot's volume {text} has another path now (see: qunfs client list DIR); rename it back"
+        elif must_match and await _volume_of(live, b) not in (None, home, named):
+            why = f"{text} does not belong to the same volume as in the snapshot; move it away"
+        else:
+            return
+        source = path_text([*path, *names[len(target) :]])
+        raise LocalError(f"{why}, or name the destination of its files: restore {source} with --to PATH")
+
+    for depth, a in enumerate(along if to != path else ()):
+        if depth < len(target) and path[:depth] == target[:depth]:
+            await check(a, found[depth] if depth < len(found) else None, path[:depth], True, to is None)
+    tops = along[-1], found[-1] if len(found) > len(target) else None
+    for was, now in pairs(old, live, tops, names := list(target)):
+        is_top = was and is_directory(was) and (old.is_volume(was) or live.is_volume(now))
+        # A volume that an earlier run has restored has a new id, but there is nothing left to put into it.
+        if was and is_top and any(changes(old, live, (), (was, now), {})):
+            await check(was, now, names, to is None, is_merged(names))
+
+
+async def _volume_of(tree: SubtreeCopy, obj: int | None) -> int | None:
+    """Return a directory's volume, 0 if it lies in none, or None if there is no such directory."""
+    if not obj or not is_directory(obj):
+        return None
+    (reply,) = await replies(tree.core, [query_call(SUPERUSER, "attr.getattr", obj)])
+    if reply is None:
+        raise LocalError("a directory cannot be read; try again, or see: qunfs fsck")
+    return attributes.extension.volume if (attributes := attributes_in(reply, obj)) else None

@@ -1,0 +1,246 @@
+"""The mark phase of gc and scrub: find every block that any file refers to, or fail.
+
+Files are found by id in the replicas' object lists, because a directory walk would miss files that are renamed
+meanwhile.
+"""
+
+import time
+from array import array
+from collections.abc import Callable, MutableSequence, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import trio
+
+from qunfs.client.blocks import tree
+from qunfs.client.blocks.encryption import ContentsCipher, Damaged
+from qunfs.client.driver.client import QuClient
+from qunfs.maintenance.scan.abandoned_records import SAMPLE
+from qunfs.maintenance.scan.data_loss import FileWithDataLoss
+from qunfs.maintenance.scan.histories import TOGETHER, histories_of, is_at_rest
+from qunfs.maintenance.scan.lagging import settle as settle_object
+from qunfs.maintenance.scan.object_lists import Census
+from qunfs.maintenance.scan.walk import SUPERUSER, Walk, attributes_in, replies
+from qunfs.maintenance.upkeep.inventory import BlockInventory
+from qunfs.maintenance.upkeep.server_group import READ_TOGETHER, BlockServerGroup
+from qunfs.nfs.calls import Reply, parse_answer, query_call
+from qunfs.nfs.types import fattr3, nfsstat3
+from qunfs.objects.codes import REPLICATED
+from qunfs.objects.ids import ROOT, TOPOLOGY, is_file
+from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import Call
+
+_TOGETHER: Final = DEFAULT_LIMITS.queries_per_message_max
+_SETTLED_TOGETHER: Final = 16
+_STEP_MAX_S: Final = 20.0
+"""Longest step that counts for a pause.  A longer one has mostly waited for a server."""
+
+Progress = Callable[[str, int, int], None]
+"""Progress callback, given a label, the number done and the total. With a total of 0, only the label is shown."""
+OnFile = Callable[[int, fattr3, bytes], None]
+"""Callback that is given a file's id, its attributes and the root hash of its contents."""
+
+
+@dataclass(slots=True)
+class ReferenceScan:
+    """A scan that records all referenced blocks in ``inventory``.  Methods raise LocalError rather than miss one."""
+
+    core: QuClient
+    holders: BlockServerGroup
+    seal: ContentsCipher
+    inventory: BlockInventory
+    progress: Progress
+    lacks_nodes: bool = False
+    """True if a file's hash tree has a node that no block server has returned."""
+    litter: dict[int, int] = field(default_factory=dict)
+    """Map from client number to a lower bound on the objects on which it has left unfinished or useless updates."""
+    absent: MutableSequence[int] = field(default_factory=lambda: array("Q"))
+    """Ids of removed objects that the replicas still list."""
+    _has_seen_loss: bool = False
+    _mistyped: list[int] = field(default_factory=list)
+    duty_percent: int = 100
+    """Share of the time in which the job works.  For the remainder, it leaves the servers to other clients."""
+    _rested_at: float = field(default_factory=time.monotonic)
+    _changed_since_ns: int | None = None
+    """If set, the inventory records which blocks belong to files that have changed since this time."""
+
+    async def rest(self) -> None:
+        """Pause after a step of work, for as long as ``duty_percent`` requires."""
+        if self.duty_percent < 100:
+            await trio.sleep(min(_STEP_MAX_S, time.monotonic() - self._rested_at) * (100 / self.duty_percent - 1))
+            self._rested_at = time.monotonic()
+
+    async def find_files(self, on_file: OnFile, settle: bool = False) -> None:
+        """Call ``on_file`` for each file that exists for the whole duration of the scan.
+
+        With ``settle``, first complete or cancel all half-done updates.
+        """
+        await self._require_no_load()
+        on_unsettled = self.inventory.take_unsettled if settle else None
+        census = Census(self.core, self.holders.quorums, self._report, on_unsettled, everything=settle)
+        census.on_absent = lambda obj, _: self.absent.append(obj)
+        await census.take(self.inventory.note_listed)
+        if settle:
+            await self._settle(census.answering)
+        await self._read_files("listed", on_file)
+        await census.litter.mistyped(self._mistyped, census.answering)
+        self.litter = census.litter.by_client()
+
+    async def find_blocks(self, settle: bool = False) -> None:
+        """Record the root hashes of all files, and all blocks reachable from them.
+
+        The children of a lost or malformed tree node are not recorded, since readers cannot reach them either.
+        """
+        await self.find_files(self._note, settle)
+        # Read the files with local contents again.  A concurrent push to the block servers may have moved blocks from
+        # the temporary file that protects them to one of these files.
+        await self._read_files("local", self._note)
+        await self.read_trees()
+
+    async def hurt(self, most: int) -> list[int]:
+        """Return the ids of the files that still lack a block when their root hashes are read again.
+
+        The second read is needed because a file may have changed, and its old blocks been collected, since the first.
+        """
+        with BlockInventory(self.holders.quorums.n) as present:
+            again = replace(self, inventory=present, progress=lambda *_: None)
+            present.note_listed(self.inventory.hurt(-1))
+            await again._read_files("listed", again._note)
+            await again.read_trees()
+            for name, depth in self.inventory.each("SELECT name, depth FROM lost"):
+                present.take_bad_node(name, depth)
+            return present.hurt(most)
+
+    async def read_trees(self) -> None:
+        """Record all blocks that are reachable from the root hashes in the inventory."""
+        done = 0
+        for depth in tree.downwards(self.inventory.depth()):
+            for names in self.inventory.names(READ_TOGETHER, depth):
+                for copies in await self.holders.read(names):
+                    self._note_node(copies.name, depth, copies.sealed)
+                done += len(names)
+                self._report(f"{done} lists of blocks read")
+                await self.rest()
+
+    async def paths(self, objects: Sequence[int]) -> list[str]:
+        """Return a printable path for each file."""
+        if objects:
+            await self._walk()
+        return [self.inventory.path(obj) for obj in objects]
+
+    async def noted_files(self, most: int) -> list[FileWithDataLoss]:
+        """Return up to ``most`` files that are flagged as having lost data.
+
+        The directory tree is walked only if :meth:`find_blocks` has seen such a file.
+        """
+        if self._has_seen_loss:
+            await self._walk()
+        return self.inventory.noted_files(most)
+
+    async def _walk(self) -> None:
+        await Walk(self.core, self.inventory, self.holders.quorums.n, self._report).from_root()
+
+    async def _require_no_load(self) -> None:
+        (top,) = await replies(self.core, [query_call(SUPERUSER, "attr.getattr", ROOT)])
+        if top is None or not top.ok:
+            raise LocalError("there is no root directory before a dump is loaded: wait for qunfs load, or run it again")
+
+    async def _settle(self, servers: Sequence[int]) -> None:
+        """Complete or cancel all half-done updates (protocol.md, "Settled objects").
+
+        Otherwise a killed client's update of a file's root hash could be missed by one quorum and be completed by
+        another days later.  Each object is checked twice, and agreement in the replicas' object lists counts as the
+        first check.
+        """
+        self.inventory.take_unsettled(TOPOLOGY)
+        self.inventory.note_listed([TOPOLOGY])
+        for table in ("unsettled", "listed"):
+            await self._bring_to_rest(table, servers)
+
+    async def _bring_to_rest(self, table: str, servers: Sequence[int]) -> None:
+        """Complete or cancel the update of each object in an inventory table whose histories show it may be half done.
+
+        This includes directories: the update of a file's root hash may be part of a group of updates, and a repair of
+        the directory hides that on its files.
+        """
+        quorums, done, total = self.holders.quorums, 0, self.inventory.count(table)
+        for page in self.inventory.ids(table, TOGETHER):
+            shown = await histories_of(self.core, quorums, servers, page)
+            unsettled = [obj for obj, histories in zip(page, shown, strict=True) if not is_at_rest(quorums, histories)]
+            for start in range(0, len(unsettled), _SETTLED_TOGETHER):
+                async with trio.open_nursery() as nursery:
+                    for obj in unsettled[start : start + _SETTLED_TOGETHER]:
+                        nursery.start_soon(self._refresh, obj)
+            done += len(page)
+            self.progress("objects settled", done, total)
+
+    async def _refresh(self, obj: int) -> None:
+        try:
+            await settle_object(self.core, obj)
+        except OperationRefused as error:
+            raise _unreadable(obj, str(error)) from error
+
+    def _report(self, text: str) -> None:
+        self.progress(text, 0, 0)
+
+    def _note(self, obj: int, attributes: fattr3, root: bytes) -> None:
+        self._has_seen_loss |= bool(attributes.loss)
+        if root:
+            self.inventory.take_root(obj, root, attributes.extension.volume)
+            if self._changed_since_ns is not None and attributes.ctime >= self._changed_since_ns:
+                self.inventory._take_changed([tree.split(root)[1]])
+        elif attributes.store != REPLICATED and attributes.store and attributes.size:
+            self.inventory.take_local(obj)
+
+    def _note_node(self, name: bytes, depth: int, sealed: bytes | memoryview | None) -> None:
+        if sealed is None:
+            self.lacks_nodes = True
+            self.inventory.take_bad_node(name, depth)
+            return
+        try:
+            self.inventory.take_named(tree.named_by(self.seal.open(sealed), depth), name, depth)
+        except Damaged:
+            self.inventory.take_bad_node(name, depth)
+
+    async def _read_files(self, table: str, on_file: OnFile) -> None:
+        n, done, total = self.holders.quorums.n, 0, self.inventory.count(table)
+        for page in self.inventory.ids(table):
+            async with trio.open_nursery() as nursery:
+                for residue in range(n):  # Group the files by preferred quorum, so that their queries share messages.
+                    alike = [obj for obj in page if obj % n == residue and is_file(obj)]
+                    for start in range(0, len(alike), _TOGETHER):
+                        nursery.start_soon(self._read_some, alike[start : start + _TOGETHER], on_file)
+            done += len(page)
+            self.progress("objects read", done, total)
+            await self.rest()
+
+    async def _read_some(self, objects: list[int], on_file: OnFile) -> None:
+        calls = [query_call(SUPERUSER, "attr.contents", obj) for obj in objects]
+        for obj, call, first in zip(objects, calls, await replies(self.core, calls), strict=True):
+            reply = await self._ask_again(obj, call) if first is None else first
+            if reply is None or reply.status is nfsstat3.NFS3ERR_STALE:
+                continue
+            attributes = attributes_in(reply, obj)
+            if attributes is None or not reply.ok:
+                raise _unreadable(obj, reply.status.name)
+            on_file(obj, attributes, reply.result)
+
+    async def _ask_again(self, obj: int, call: Call) -> Reply | None:
+        """Retry a failed query on its own, and return the reply.
+
+        Return None if the object is not a file although its id says so.  Any client can create such an object.
+        """
+        try:
+            (answer,) = await self.core.query(call)
+        except WrongType:
+            if len(self._mistyped) < SAMPLE:
+                self._mistyped.append(obj)
+            return None
+        except OperationRefused as error:
+            raise _unreadable(obj, str(error)) from error
+        return parse_answer(answer.value)
+
+
+def _unreadable(obj: int, why: str) -> LocalError:
+    return LocalError(f"object {obj:x} cannot be read ({why}), so its blocks are unknown; see: qunfs fsck")

@@ -1,0 +1,270 @@
+"""Send requests to all block servers in parallel, and exclude the servers that fail or are too slow.
+
+One rule covers restarts in all jobs (docs/internals/blocks.md, "Servers that restart during a job").
+"""
+
+import math
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from qunfs.base._causes import FEW_BLOCK_SERVERS
+from qunfs.client.blocks.client import BlockClient
+from qunfs.net.blocks.placing import is_gone, preference
+from qunfs.protocol.model.errors import LocalError
+
+READ_TOGETHER: Final = 32
+CONNECT_S: Final = 10.0
+"""Timeout for the first connection.  It is generous, because block servers have a low priority.
+
+A server that misses it is excluded until it connects.
+"""
+PATIENCE_S: Final = 60.0
+"""Total lag after which a server is excluded.  Delays accumulate, so a liar gains nothing by stalling each reply."""
+_EARNED: Final = 0.1
+"""Share of a job's age that is added to PATIENCE_S, up to ten times that in all, so long jobs outlast a reboot."""
+_RETURN_S: Final = 5.0
+"""Minimum patience with a server that is taken back."""
+_POLL_S: Final = 0.1
+_SLOWER_MAX: Final = 4
+"""A server lags once it takes this many times as long as all but b servers did, plus a round trip."""
+_ROUND_TRIP_S: Final = 0.25
+
+
+@dataclass(slots=True)
+class BlockCopies:
+    """The servers that have a copy of a block, and the block's encrypted bytes if it was read."""
+
+    name: bytes
+    servers: set[int] = field(default_factory=set)
+    sealed: bytes | memoryview | None = None
+
+
+def left_out_lines(reasons: Mapping[int, str]) -> list[str]:
+    """Return one line of text for each excluded server, with the reason."""
+    return [f"block server {server} was left out: {why}" for server, why in sorted(reasons.items())]
+
+
+class BlockServerGroup:
+    """The group of a cluster's block servers, for sending the same request to all of them.
+
+    ``source`` is the group of another cluster with the same key.  It is asked for blocks that no server here has.
+    """
+
+    def __init__(self, blocks: BlockClient, source: "BlockServerGroup | None" = None) -> None:
+        self.blocks: Final = blocks
+        self.quorums: Final = blocks.cluster.quorums
+        self.left_out: Final[dict[int, str]] = {}
+        """Map from each server that has missed a step to the reason.  It stays here even if it is taken back."""
+        self._taken_back: set[int] = set()
+        self.exclusions = 0
+        self._may_return_at: dict[int, float] = {}
+        """Map from each server that is excluded only for a lost connection to the earliest time to take it back."""
+        self._returned_at: dict[int, float] = {}
+        self._has_worked: set[int] = set()
+        self._began = math.inf
+        self.source: Final = source
+        self._behind_s = [0.0] * self.quorums.n
+        self._short_timeout_s: float | None = None
+
+    @property
+    def excluded(self) -> set[int]:
+        """The servers that did not complete the latest step, or were excluded since."""
+        return self.left_out.keys() - self._taken_back
+
+    def hurry(self, patience_s: float) -> None:
+        """From now on, exclude up to t servers that lag by ``patience_s``, because others are waiting for this work."""
+        self._behind_s = [0.0] * self.quorums.n
+        self._short_timeout_s = patience_s
+
+    async def each(self, work: Callable[[int], Awaitable[None]], allowed_s: float = 0.0) -> None:
+        """Run ``work`` for each server in parallel.  Exclude any server that raises OSError or lags too much.
+
+        ``work`` must be safe to repeat, because a server that restarts is waited for.  It may also be called for a
+        server that has missed earlier steps, which is in :attr:`left_out`.  Steps must not overlap.
+
+        For unevenly distributed work, ``allowed_s`` is extra time that a server may take however fast the others are.
+        """
+        began, due = trio.current_time(), math.inf
+        self._began = min(self._began, began)
+        self._take_back(began)
+        busy = {server: trio.CancelScope() for server in range(self.quorums.n) if server not in self.excluded}
+        waited_s = dict.fromkeys(busy, 0.0)
+        excused_s = {server: self._excused_s(server) for server in busy}
+
+        def clock(server: int) -> float:
+            """Return the time, without what the server has spent in this step on waiting for this client's link."""
+            return trio.current_time() - (self._excused_s(server) - excused_s[server])
+
+        async def time_out(server: int, scope: trio.CancelScope) -> None:
+            deadline = due + self._patience_s(server)
+            while (left_s := deadline - clock(server)) > 0:  # noqa: ASYNC110 - there is no event
+                await trio.sleep(max(left_s, _POLL_S / 100))
+            scope.cancel()
+
+        async def attempt(server: int) -> None:
+            while True:
+                try:
+                    return await work(server)
+                except OSError:
+                    if server not in self._has_worked or not self.is_disconnected(server):
+                        raise
+                    while self.is_disconnected(server):
+                        if waited_s[server] >= self._patience_s(server):
+                            raise
+                        # Waiting costs nothing while the step has to wait for others anyway.
+                        if len(busy.keys() - self.blocks.unreached()) <= max(0, self._spare()):
+                            waited_s[server] += _POLL_S
+                        await trio.sleep(_POLL_S)
+
+        async def one(server: int) -> None:
+            nonlocal due
+            await self._attempt(attempt, server, busy[server])
+            del busy[server]
+            now = trio.current_time()
+            in_time = min(due, began + _SLOWER_MAX * (now - began) + _ROUND_TRIP_S + allowed_s)
+            lag_s = max(clock(server) - in_time, waited_s[server] or -math.inf)
+            self._behind_s[server] = max(0.0, self._behind_s[server] + lag_s)
+            if len(busy) <= self._spare():
+                due = in_time
+                for other, scope in busy.items():
+                    nursery.start_soon(time_out, other, scope)
+            if not busy:
+                nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for server in busy:
+                nursery.start_soon(one, server)
+
+    async def _attempt(self, work: Callable[[int], Awaitable[None]], server: int, scope: trio.CancelScope) -> None:
+        why = "it took far longer than the others"
+        try:
+            with scope:
+                await work(server)
+                self._has_worked.add(server)
+                return
+        except OSError as error:
+            why = error.strerror or str(error)
+        self.exclude(server, why)
+        if self.is_disconnected(server):  # The pause keeps a liar from making its callers retry for ever.
+            self._may_return_at[server] = self._returned_at.get(server, -math.inf) + PATIENCE_S
+            if scope.cancelled_caught:
+                self.left_out[server] = f"block server {server} does not answer: see its log"
+
+    def _take_back(self, now: float) -> None:
+        for server, at in list(self._may_return_at.items()):
+            if at <= now and not self.is_disconnected(server):
+                del self._may_return_at[server]
+                self._taken_back.add(server)
+                self._returned_at[server] = now
+                if self._short_timeout_s is None:
+                    self._behind_s[server] -= max(0.0, _RETURN_S - self._patience_s(server))
+
+    def exclude(self, server: int, why: str) -> None:
+        """Exclude a server for the rest of the job."""
+        self.left_out[server] = why
+        self._taken_back.discard(server)
+        self.exclusions += 1
+        self._may_return_at.pop(server, None)
+
+    def is_disconnected(self, server: int) -> bool:
+        """Return whether there is no connection to a server at present."""
+        return server in self.blocks.unreached()
+
+    def _excused_s(self, server: int) -> float:
+        return self.blocks.excused_s(server) if self._short_timeout_s is None else 0.0
+
+    def _patience_s(self, server: int) -> float:
+        usual_s = min(PATIENCE_S + _EARNED * (trio.current_time() - self._began), 10 * PATIENCE_S)
+        return (usual_s if self._short_timeout_s is None else self._short_timeout_s) - self._behind_s[server]
+
+    def _spare(self) -> int:
+        """Return how many servers may be excluded for being slow."""
+        return self.quorums.b if self._short_timeout_s is None else self.quorums.t - len(self.excluded)
+
+    def reasons(self) -> str:
+        """Return one line that lists the servers that have missed a step, and the reasons."""
+        return "; ".join(f"{server}: {why}" for server, why in sorted(self.left_out.items()))
+
+    def require_enough(self) -> None:
+        """Raise LocalError if so many servers missed the latest step that the others could miss a stored block."""
+        if not is_gone(self.quorums, self.quorums.n - len(self.excluded)):
+            raise LocalError(f"{FEW_BLOCK_SERVERS} ({self.reasons()}); see: qunfs status")
+
+    async def claims(self, names: Sequence[bytes]) -> list[BlockCopies]:
+        """Return, for each block, the servers that claim to have it.  The blocks are not read."""
+        found = [BlockCopies(name) for name in names]
+
+        async def ask(server: int) -> None:
+            for copies, has in zip(found, await self.blocks.has(server, names), strict=True):
+                if has:
+                    copies.servers.add(server)
+
+        await self.each(ask)
+        return found
+
+    async def read(self, names: Sequence[bytes]) -> list[BlockCopies]:
+        """Read each block from all servers, and return which servers have a valid copy.
+
+        A result without bytes means that the block is certainly lost here, and that ``source`` has not sent it.
+        Raises LocalError if too few servers reply to be sure.
+        """
+        found = await self._read_each(names)
+        if missing := {copies.name: copies for copies in found if copies.sealed is None}:
+            self.require_enough()
+            if self.source:
+                await self.source._read_any(missing)
+        return found
+
+    async def read_one(self, claimed: Sequence[BlockCopies]) -> list[BlockCopies]:
+        """Like :meth:`read`, but read one copy of each block, and believe the other servers that claim to have it.
+
+        The next server replaces one whose copy is wrong or missing.  If none is left, all servers are asked.
+        """
+        shares: dict[int, list[BlockCopies]] = {}
+
+        async def ask(server: int) -> None:
+            share = shares.get(server, [])
+            for copies, sealed in zip(share, await self.blocks.get_from(server, [c.name for c in share]), strict=True):
+                if sealed is not None:
+                    copies.servers.add(server)
+                    copies.sealed = sealed
+
+        while unread := [copies for copies in claimed if copies.sealed is None and copies.servers]:
+            shares.clear()
+            for copies in unread:
+                server = min(copies.servers, key=preference(copies.name, self.quorums.n).index)
+                copies.servers.remove(server)
+                shares.setdefault(server, []).append(copies)
+            await self.each(ask, allowed_s=len(unread) * _ROUND_TRIP_S)
+        missing = [copies.name for copies in claimed if copies.sealed is None]
+        return [copies for copies in claimed if copies.sealed is not None] + (
+            await self.read(missing) if missing else []
+        )
+
+    async def _read_any(self, missing: Mapping[bytes, BlockCopies]) -> None:
+        """Fill in the blocks that any server has.  A cluster that has lost disks may have few servers left."""
+        for there in await self._read_each(list(missing)):
+            missing[there.name].sealed = there.sealed
+        self._require_any()
+
+    def _require_any(self) -> None:
+        if len(self.excluded) == self.quorums.n:
+            raise LocalError(
+                f"no block server of the old cluster answers ({self.reasons()}); "
+                f"run on its machines: qunfs contents serve {self.blocks.cluster.directory}"
+            )
+
+    async def _read_each(self, names: Sequence[bytes]) -> list[BlockCopies]:
+        found = [BlockCopies(name) for name in names]
+
+        async def ask(server: int) -> None:
+            for copies, sealed in zip(found, await self.blocks.get_from(server, names), strict=True):
+                if sealed is not None:
+                    copies.servers.add(server)
+                    copies.sealed = sealed
+
+        await self.each(ask)
+        return found

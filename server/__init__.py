@@ -1,0 +1,15 @@
+"""The replica process, which connects the state machine in :mod:`qunfs.protocol.replica` to sockets and a disk.
+
+Start at :mod:`service`, whose ``Service`` handles a batch of messages, commits, and then replies.
+
+- Storage: :mod:`store` opens the data directory.  :mod:`disk_rows` combines a write-ahead log (:mod:`journal`) with an
+  LMDB database (:mod:`lmdb_rows`).  :mod:`read_only` reads both without changing them.
+- Damage: :mod:`_checksums` verifies each row, and :mod:`_damaged_rows` replaces those that are wrong.
+- Background work: :mod:`checkpoints` times the checkpoints, :mod:`version_pruner` prunes old versions of idle objects,
+  and :mod:`compaction` and :mod:`database_rewrite` shrink the database file.
+- Network: :mod:`fair_scheduler` schedules incoming messages fairly, and :mod:`peer_links` keeps the connections to
+  other replicas.
+- :mod:`registers` serves the read/write registers from a separate database.
+
+The subpackage :mod:`blocks` is the block server, a second process that stores replicated contents.
+"""

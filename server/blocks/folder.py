@@ -1,0 +1,78 @@
+"""The format file of a block server's directory, which records the cluster and format, and format upgrades."""
+
+import contextlib
+import os
+import re
+from pathlib import Path
+from typing import Final
+
+from qunfs.base.paths import sync_directory
+from qunfs.cluster import keys
+from qunfs.protocol.model.errors import StorageError
+from qunfs.server.blocks.log import SEGMENTS, SUFFIX
+
+FORMAT: Final = "qunfs blocks 2"
+_FIRST_FORMAT: Final = "qunfs blocks 1"
+_FIRST_SUFFIX: Final = ".log"
+FILE_NAME: Final = "format"
+
+
+class DataDirectory:
+    """A block server's data directory.  Methods may raise OSError.
+
+    A new directory starts in format 1, which does not require the databases to exist.
+    """
+
+    def __init__(self, directory: Path, identity: bytes) -> None:
+        """Read or create the format file.  Raise StorageError if the directory does not belong to this cluster."""
+        self._directory, self._path = directory, directory / FILE_NAME
+        if not self._path.exists():
+            if any(directory.glob(f"*{_FIRST_SUFFIX}")) or any(directory.glob(f"*{SUFFIX}")):
+                remedy = "restore it, or empty the folder and run: qunfs contents scrub"
+                raise StorageError(f"{self._path} is missing: {remedy}")
+            keys.replace(self._path, f"{_FIRST_FORMAT}\n{identity.hex()}\n{os.urandom(32).hex()}\n")
+            sync_directory(directory)
+            sync_directory(directory.parent)
+        pattern = f"({FORMAT}|{_FIRST_FORMAT})\n{identity.hex()}\n([0-9a-f]{{64}})\n"
+        found = re.fullmatch(pattern, self._path.read_text("ascii", "replace"))
+        if found is None:
+            remedy = "give this server an empty folder"
+            raise StorageError(f"{self._path} is from another cluster or release, or damaged: {remedy}")
+        self._is_current, self._text = found[1] == FORMAT, found[0].replace(_FIRST_FORMAT, FORMAT)
+        self.secret: Final = bytes.fromhex(found[2])
+        """Key for the checksums of the log's record headers."""
+
+    def lacks(self, name: str) -> bool:
+        """Return whether a database file is missing or empty although the directory's format requires it."""
+        path = self._directory / name
+        return self._is_current and not (path.exists() and path.stat().st_size)
+
+    def require(self, *names: str) -> None:
+        """Raise StorageError if an open database file was deleted, since writes to it would be silently lost.
+
+        The next start then detects the loss.  That start needs the secret in the format file, so the file is written
+        again if it was deleted too.
+        """
+        if not self._path.exists():
+            with contextlib.suppress(FileNotFoundError):
+                keys.replace(self._path, self._text)
+        for name in filter(self.lacks, names):
+            raise StorageError(f"{self._directory / name} was removed, and will be recreated")
+
+    def upgrade(self) -> None:
+        """Upgrade the directory to the current format.  Call this once the databases exist.
+
+        The format file changes first, so that older releases refuse the directory before any segment is renamed.
+        """
+        if not self._is_current:
+            sync_directory(self._directory)
+            # Overwrite in place: only one byte changes, which works on a full disk.
+            with self._path.open("r+b", buffering=0) as file:
+                file.write(FORMAT.encode())
+                os.fsync(file.fileno())
+            self._is_current = True
+        if old := list(self._directory.glob(SEGMENTS + _FIRST_SUFFIX)):
+            for path in old:
+                if not path.with_suffix(SUFFIX).exists():
+                    path.rename(path.with_suffix(SUFFIX))
+            sync_directory(self._directory)

@@ -1,0 +1,256 @@
+"""The append-only log that holds the blocks, as records in numbered segment files.
+
+Each record starts on a page boundary.  So a torn write cannot damage an older record, and a deleted record becomes a
+hole in its file: space is reclaimed without copying, even on a full disk.  A *place* is a byte position counted across
+all segments.  Headers carry a keyed checksum, so that data inside a client's block cannot be mistaken for a record.
+"""
+
+import contextlib
+import ctypes
+import errno
+import os
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+from struct import Struct
+from typing import Final, NamedTuple
+
+from blake3 import blake3
+
+from qunfs.base.paths import sync_directory
+from qunfs.net.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
+from qunfs.protocol.model.errors import StorageError
+from qunfs.server.blocks.direct_io import DirectReader
+
+PAGE_BYTES: Final = 4096
+SEGMENT_BYTES: Final = 64 << 20
+SEGMENTS: Final = "[0-9a-f]" * 8
+SUFFIX: Final = ".segment"
+_FIELDS: Final = Struct(">32sII")
+"""The fields of a record header: the block's name, size and owner."""
+_CHECK_BYTES: Final = 8
+HEADER_BYTES: Final = _FIELDS.size + _CHECK_BYTES
+_SMALL_BYTES: Final = 32 << 10
+_AHEAD_BYTES: Final = 512 << 10
+_STRIDE_BYTES: Final = 2 << 20
+_SYNC_FILE_RANGE_WRITE: Final = 2
+_OPEN_MAX: Final = 128
+_PASSING: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno.EPERM, errno.EROFS)
+"""Errors from a read that do not indicate a damaged block."""
+_PUNCH_HOLE: Final = 3
+"""FALLOC_FL_PUNCH_HOLE with FALLOC_FL_KEEP_SIZE (fallocate(2))."""
+_LIBC: Final = ctypes.CDLL(None, use_errno=True)
+
+
+class Record(NamedTuple):
+    """A block's name, position in the log and size, and the client whose quota it counts against."""
+
+    name: bytes
+    place: int
+    size: int
+    owner: int
+
+
+def footprint(size: int) -> int:
+    """Return the disk space that a block of this size takes, including its header and padding."""
+    return -(-(HEADER_BYTES + size) // PAGE_BYTES) * PAGE_BYTES
+
+
+class Log:
+    """The segment files of one block server.
+
+    Methods raise OSError if a disk operation fails, and StorageError if written data may have been lost.
+    """
+
+    def __init__(self, directory: Path, secret: bytes, durable: bool) -> None:
+        self._directory, self._secret, self._durable = directory, secret, durable
+        self._files: dict[int, int] = {}
+        self._unsynced: set[int] = set()
+        self._streamed: list[tuple[int, int]] = []
+        """Descriptor and offset of each range of bulk data to evict from the page cache after the next sync."""
+        self._adopted: set[int] = set()
+        self._has_new_file = True
+        self._zeros_end = 0
+        self._uncached = DirectReader(footprint(SEALED_BYTES_MAX))
+        self.end = 0
+        """Log position just after the last record."""
+
+    def recover(self, start: int) -> Iterator[Record]:
+        """Yield the intact records from position ``start`` on, and set :attr:`end` to just after the last one."""
+        self.end = start
+        for segment in sorted(int(path.stem, 16) for path in self._directory.glob(SEGMENTS + SUFFIX)):
+            if segment >= start // SEGMENT_BYTES:
+                self.adopt(segment)
+                self.sync()
+                yield from self._scan(segment, max(0, start - segment * SEGMENT_BYTES))
+
+    def adopt(self, segment: int) -> None:
+        """Include a segment in the next sync, once, because an earlier process may have left unsynced writes in it."""
+        if segment not in self._adopted:
+            self._unsynced.add(self._file(segment))
+            self._adopted.add(segment)
+
+    def append(self, name: bytes, block: bytes | memoryview, owner: int) -> Record:
+        """Append a block to the log without syncing, and return its record."""
+        length, left = footprint(len(block)), SEGMENT_BYTES - self.end % SEGMENT_BYTES
+        record = Record(name, self.end if length <= left else self.end + left, len(block), owner)
+        self.write(record, block)
+        before, self.end = self.end, record.place + length
+        if self._durable and length <= _SMALL_BYTES and self.end >= self._zeros_end:
+            self._write_zeros()
+        elif self._durable and before // _STRIDE_BYTES < self.end // _STRIDE_BYTES:
+            self._start_writing(before, is_stream=length > BLOCK_BYTES)
+        return record
+
+    def write(self, record: Record, block: bytes | memoryview) -> None:
+        """Write a block and its header at the position that ``record`` gives."""
+        segment, at = divmod(record.place, SEGMENT_BYTES)
+        fields, length = _FIELDS.pack(record.name, record.size, record.owner), footprint(record.size)
+        file = self._file(segment, os.O_CREAT)
+        self._unsynced.add(file)
+        padding = bytes(length - HEADER_BYTES - record.size)
+        if os.pwritev(file, (fields + self._check(fields), block, padding), at) < length:
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    def read(self, record: Record) -> bytes | None:
+        """Return a record's block, or None if it is damaged."""
+        segment, at = divmod(record.place, SEGMENT_BYTES)
+        try:
+            block = os.pread(self._file(segment), record.size, at + HEADER_BYTES)
+        except OSError as error:
+            if error.errno in _PASSING:
+                raise
+            return None
+        return block if name_of(block) == record.name else None
+
+    def is_erased(self, record: Record) -> bool:
+        """Return whether a record no longer has a valid header on disk."""
+        segment, at = divmod(record.place, SEGMENT_BYTES)
+        try:
+            return self._record(os.pread(self._file(segment), HEADER_BYTES, at), record.place) is None
+        except FileNotFoundError:
+            return True
+
+    def length(self, segment: int) -> int:
+        """Return the size of a segment's file, or 0 if it has been deleted, in which case close its descriptor."""
+        try:
+            return self._path(segment).stat().st_size
+        except FileNotFoundError:
+            self._close(segment)
+            return 0
+
+    def serve(self, record: Record) -> bytes | None:
+        """Read a block for a client like :meth:`read`, but bypass the page cache for a full block not read recently.
+
+        A log that is not durable never bypasses the cache, because its blocks are probably there and not yet on disk.
+        """
+        length = footprint(record.size)
+        if self._durable and length > BLOCK_BYTES and self._uncached.is_new(record.place):
+            segment, at = divmod(record.place, SEGMENT_BYTES)
+            with contextlib.suppress(OSError):  # Fall back to the ordinary read, which classifies the error.
+                whole = self._uncached.read(self._file(segment), at, length)
+                block = bytes(whole[HEADER_BYTES : HEADER_BYTES + record.size])
+                if name_of(block) == record.name:
+                    return block
+                # The copy on disk is damaged.  Drop the cached pages, or a good copy there would hide that.
+                os.posix_fadvise(self._file(segment), 0, 0, os.POSIX_FADV_DONTNEED)
+        return self.read(record)
+
+    def erase(self, records: Iterable[Record]) -> None:
+        """Free the disk space of records by punching holes, if the file system supports that."""
+        for record in records:
+            segment, at = divmod(record.place, SEGMENT_BYTES)
+            with contextlib.suppress(FileNotFoundError):
+                self._unsynced.add(file := self._file(segment))
+                _punch(file, at, footprint(record.size))
+        self.sync()
+
+    def remove(self, segment: int) -> None:
+        """Delete the file of a segment that has no records left."""
+        self._close(segment)
+        self._path(segment).unlink(missing_ok=True)
+
+    def sync(self) -> None:
+        """Flush all writes to stable storage, unless the log was opened with ``durable=False``."""
+        try:
+            for file in self._unsynced if self._durable else ():
+                os.fdatasync(file)
+            if self._has_new_file and self._durable:
+                sync_directory(self._directory)
+        except OSError as error:  # This is fatal, because a second fsync would succeed without writing the lost data.
+            raise StorageError(f"cannot sync {self._directory} ({error.strerror}): check the disk") from error
+        self._unsynced.clear()
+        self._has_new_file = False
+        while self._streamed:  # Drop streamed data from the page cache, or large files would evict the replica's data.
+            os.posix_fadvise(*self._streamed.pop(), _STRIDE_BYTES, os.POSIX_FADV_DONTNEED)
+
+    def close(self) -> None:
+        """Close all segment files."""
+        while self._files:
+            os.close(self._files.popitem()[1])
+
+    def _scan(self, segment: int, at: int) -> Iterator[Record]:
+        """Yield a segment's intact records from offset ``at`` on.
+
+        Damaged pages are skipped one by one, because the records after them may have been acknowledged.
+        """
+        file = self._file(segment)
+        # Read from the disk, because after a failed sync the page cache may hold data that the disk lacks.
+        os.posix_fadvise(file, at, 0, os.POSIX_FADV_DONTNEED)
+        while header := os.pread(file, HEADER_BYTES, at):
+            record = self._record(header, segment * SEGMENT_BYTES + at)
+            if record is None or self.read(record) is None:
+                at += PAGE_BYTES
+                continue
+            at += footprint(record.size)
+            self.end = segment * SEGMENT_BYTES + at
+            yield record
+
+    def _record(self, header: bytes, place: int) -> Record | None:
+        if header[_FIELDS.size :] != self._check(header[: _FIELDS.size]):
+            return None
+        name, size, owner = _FIELDS.unpack_from(header)
+        return Record(name, place, size, owner)
+
+    def _write_zeros(self) -> None:
+        """Write zeros ahead of the log's end.  Overwriting them changes no metadata, so small PUTs sync much faster."""
+        segment, at = divmod(self.end, SEGMENT_BYTES)
+        pages = min(_AHEAD_BYTES, SEGMENT_BYTES - at) // PAGE_BYTES
+        self._zeros_end = self.end + pages * PAGE_BYTES
+        with contextlib.suppress(OSError):
+            os.pwrite(self._file(segment), bytes(pages * PAGE_BYTES), at)
+
+    def _start_writing(self, place: int, is_stream: bool) -> None:
+        """Start writeback of the log's range around ``place``, so that the disk works while more blocks arrive."""
+        segment, at = divmod(place - place % _STRIDE_BYTES, SEGMENT_BYTES)
+        if segment not in self._files:  # The previous segment may have been removed.
+            return
+        span = ctypes.c_int64(at), ctypes.c_int64(_STRIDE_BYTES)
+        _LIBC.sync_file_range(self._file(segment), *span, _SYNC_FILE_RANGE_WRITE)
+        if is_stream:
+            self._streamed.append((self._file(segment), at))
+
+    def _check(self, fields: bytes) -> bytes:
+        return blake3(fields, key=self._secret).digest(_CHECK_BYTES)
+
+    def _file(self, segment: int, flags: int = 0) -> int:
+        if segment not in self._files:
+            if len(self._files) >= _OPEN_MAX:
+                self._close(next(iter(self._files)))
+            self._files[segment] = os.open(self._path(segment), os.O_RDWR | flags, 0o600)
+            self._has_new_file |= bool(flags)
+        return self._files[segment]
+
+    def _close(self, segment: int) -> None:
+        if segment in self._files:
+            self.sync()
+            os.close(self._files.pop(segment))
+
+    def _path(self, segment: int) -> Path:
+        return self._directory / f"{segment:08x}{SUFFIX}"
+
+
+def _punch(file: int, at: int, length: int) -> None:
+    fallocate = getattr(_LIBC, "fallocate64", _LIBC.fallocate)
+    failed = fallocate(file, _PUNCH_HOLE, ctypes.c_int64(at), ctypes.c_int64(length))
+    if failed and (code := ctypes.get_errno()) != errno.EOPNOTSUPP:
+        raise OSError(code, os.strerror(code))

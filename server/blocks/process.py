@@ -1,0 +1,112 @@
+"""Startup, main loop and fatal error handling of a block server's process."""
+
+import contextlib
+import fcntl
+import hashlib
+import os
+import socket
+import sqlite3
+from collections.abc import Callable
+from pathlib import Path
+
+from qunfs.base import malloc_tuning
+from qunfs.base._causes import BLOCK_SERVER_STOPS
+from qunfs.base.system_errors import explained, process_remedy
+from qunfs.cluster import Cluster
+from qunfs.host import directory_tracking, disks, metrics_channel
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.server.blocks import folder, index, priority
+from qunfs.server.blocks.request_handler import RequestHandler
+from qunfs.server.blocks.service import BlockService
+from qunfs.server.blocks.store import BlockStore, log
+from qunfs.server.blocks.supervisor import pid_file
+
+MakeAnswerer = Callable[[BlockStore, QuorumSystem], RequestHandler]
+
+
+def run(
+    cluster: Cluster,
+    server: int,
+    durable: bool,
+    make_answerer: MakeAnswerer = RequestHandler,
+    line: socket.socket | None = None,
+    make_service: type[BlockService] = BlockService,
+) -> int:
+    """Serve until killed, or return the exit code of a failure."""
+    directory = cluster.blocks_directory(server)
+    directory_tracking.hold(cluster.run_directory)
+    try:
+        disks.track_mount(directory, accept_loss=False)
+        disks.require_present(cluster, directory)
+        _lock(directory)
+        store = _open(cluster, server, durable)
+        fingerprint = _fingerprint(directory)  # Later, the path may lead to another disk.
+        service = make_service(cluster, server, make_answerer(store, cluster.quorums))
+        service.listen()
+        if line is not None:
+            service.reactor.add_reader(line.fileno(), lambda: metrics_channel.answer(line, service.figures))
+        _write_pid_file(pid_file(cluster, server))
+        malloc_tuning.keep_freed()
+        priority.lower_process()
+        is_lowered = is_marked = False
+        while True:
+            is_lowered = is_lowered or priority.lower_session()
+            # An empty store hides nothing if a late disk is mounted over it.
+            if not is_marked and (is_marked := store.usage().blocks > 0):
+                with contextlib.suppress(OSError):
+                    cluster.blocks_marker(server).write_bytes(fingerprint)
+            service.step()
+    except sqlite3.DatabaseError as error:
+        path = directory / index.FILE_NAME
+        if index.is_damage(error):
+            log.error("%s is damaged and will be rebuilt: check that disk", path)
+            path.unlink()
+        else:
+            log.error(BLOCK_SERVER_STOPS + "cannot use %s (%s): check that disk", server, path, error)
+    except OSError as error:
+        remedy = process_remedy(error) or "check that disk"
+        log.error(BLOCK_SERVER_STOPS + "cannot use %s (%s): %s", server, directory, error.strerror, remedy)
+    except QunfsError as error:
+        log.error(BLOCK_SERVER_STOPS + "%s", server, explained(error) or error)
+    return 1
+
+
+def _open(cluster: Cluster, server: int, durable: bool) -> BlockStore:
+    """Open the store.  Record a data loss if the directory is new, but this server has had blocks."""
+    directory = cluster.blocks_directory(server)
+    marker = cluster.blocks_marker(server)
+    is_new = not (directory / folder.FILE_NAME).exists()
+    store = BlockStore(directory, cluster.identity, durable)
+    if is_new and marker.exists():
+        store.losses.note(f"{directory} is empty, but this server has had blocks")
+    with contextlib.suppress(OSError):
+        marker.touch()
+        if not is_new and marker.read_bytes() not in (b"", _fingerprint(directory)):
+            store.losses.note(f"{directory} is not the directory in which this server last stored blocks")
+    return store
+
+
+def _fingerprint(directory: Path) -> bytes:
+    """Return a value that identifies a block store: a hash of the random key at the end of its format file."""
+    return hashlib.sha256((directory / folder.FILE_NAME).read_bytes().split()[-1]).hexdigest().encode()
+
+
+def _lock(directory: Path) -> None:
+    """Lock the directory for the lifetime of this process, waiting if another block server holds it."""
+    with contextlib.suppress(FileExistsError):
+        directory.mkdir(mode=0o700)
+    opened = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        fcntl.flock(opened, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        log.warning("%s is in use by another block server: waiting for that one to end", directory)
+        fcntl.flock(opened, fcntl.LOCK_EX)
+
+
+def _write_pid_file(path: Path) -> None:
+    """Write the pid file.  It is overwritten in place, which works even on a full disk."""
+    with contextlib.suppress(OSError):
+        path.parent.mkdir(exist_ok=True)
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o644), "w") as file:
+            file.write(f"{os.getpid():<7}\n")

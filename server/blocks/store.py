@@ -1,0 +1,558 @@
+"""A server's block store: the log, its index, and the rules for accepting and deleting blocks.
+
+A PUT writes only to the log.  The index is updated in batches, so startup reads only the tail of the log.  There is no
+clean shutdown: every start is a recovery.  To *condemn* a block is to mark it as garbage, and to *pardon* it is to
+remove the mark.
+"""
+
+import contextlib
+import logging
+import os
+import sqlite3
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from pathlib import Path
+from typing import Final, TypeVar
+
+from qunfs.base.formatting import counted
+from qunfs.cluster.model import LOSS_NOTICE
+from qunfs.net.blocks.messages import (
+    PROMISE,
+    BlockMetadata,
+    CatalogRow,
+    Listed,
+    Overdraft,
+    SpaceNotice,
+    Status,
+    StoreHealth,
+    Usage,
+)
+from qunfs.net.blocks.names import NAME_BYTES, name_of
+from qunfs.protocol.model.change_feed_pages import ChangeFeedPage, ChangeLog
+from qunfs.protocol.model.errors import StorageError
+from qunfs.server.blocks import index, pins
+from qunfs.server.blocks.folder import DataDirectory
+from qunfs.server.blocks.index import Index, IndexEntry
+from qunfs.server.blocks.log import SEGMENT_BYTES, SUFFIX, Log, Record, footprint
+from qunfs.server.blocks.losses import LostDataRecord
+from qunfs.server.blocks.pins import Pins
+
+log = logging.getLogger("qunfs.blocks")
+
+RECENT_MAX: Final = 1024
+"""Maximum number of new entries that are held in memory before they are written to the index."""
+BALLAST_BYTES: Final = 8 << 20
+"""Size of the ballast, a preallocated file that is deleted on a full disk so that the index can still mark garbage."""
+OVERDRAFT_BYTES: Final[dict[int, int]] = {
+    Overdraft.NOTHING: 0,
+    Overdraft.ACCEPTED: 8 << 20,
+    Overdraft.SHORTENING: 32 << 20,
+}
+"""Bytes by which each class of PUT may exceed a quota or use the disk's reserve."""
+
+_SEGMENTS_PER_CHECK: Final = 512
+"""Number of segment files that one health query checks, in rotation.  That takes about 3 ms."""
+_DATABASES: Final = (index.FILE_NAME, pins.FILE_NAME)
+
+T = TypeVar("T")
+
+
+def may_condemn(entry: IndexEntry, began_ns: int, opened_ns: int) -> bool:
+    """Return whether an unmarked block may be marked as garbage by a collection that began at ``began_ns``.
+
+    It may not if it was put since then, or if the store was opened since then and may have forgotten such a PUT.
+    """
+    return not entry.condemned_ns and max(entry.put_ns, opened_ns) < began_ns
+
+
+def may_delete(entry: IndexEntry, before_ns: int) -> bool:
+    """Return whether a block has been marked as garbage, without interruption, since before ``before_ns``."""
+    return 0 < entry.condemned_ns < before_ns
+
+
+def is_spared(pinned_until_ns: int, before_ns: int, now_ns: int) -> bool:
+    """Return whether a pin protects a block from deletion.
+
+    The grace period starts only when the pin ends, so that a restore in progress can still commit.
+    """
+    return pinned_until_ns >= min(before_ns, now_ns)
+
+
+def is_charged(entry: IndexEntry | None, owner: int) -> bool:
+    """Return whether a PUT adds to its client's quota usage: the block is new, or is another client's garbage."""
+    return entry is None or (entry.condemned_ns > 0 and entry.record.owner != owner)
+
+
+class BlockStore:
+    """The blocks, pins and quota accounting of one server.  Only one process at a time may open a store.
+
+    The store remains usable after OSError and sqlite3.OperationalError, but not after any other error.
+    """
+
+    def __init__(
+        self, directory: Path, identity: bytes, durable: bool = True, clock: Callable[[], int] = time.time_ns
+    ) -> None:
+        """Open or create the store, and recover its log.  ``identity`` identifies the cluster."""
+        self.reserve_bytes = 0
+        self.quotas: dict[int, int] = {}
+        """Map from client number to this server's share of that client's quota."""
+        self._directory, self._clock, self._opened_ns = directory, clock, clock()
+        self._folder = folder = DataDirectory(directory, identity)
+        self._opened = directory.stat()
+        missing = [name for name in _DATABASES if folder.lacks(name)]
+        self._log = Log(directory, folder.secret, durable)
+        self._index = self._retry_without_ballast(lambda: Index(directory))
+        self.losses: Final = LostDataRecord(self._index, clock)
+        for name in missing:
+            self.losses.note(f"{directory / name} was lost")
+        try:
+            self._pins = self._retry_without_ballast(lambda: Pins(directory))
+        except StorageError:
+            self._index.close()
+            raise
+        self._retry_without_ballast(folder.upgrade)
+        self._recent: dict[bytes, IndexEntry] = {}
+        self.change_log = ChangeLog(NAME_BYTES)
+        self._owes_pardon = False
+        self._segment = -1
+        self._new_segments: set[int] = set()
+        """New segments to record in the index before PUTs are acknowledged, so that their loss would be noticed."""
+        self._awaited: dict[int, set[bytes]] = {}
+        """Map from client number to the blocks that were missing at its last PIN.  They are spared from deletion."""
+        self._count()
+        self._overdrawn = 0
+        """Bytes taken from the disk's reserved space since a block last fitted without using that space."""
+        self._least_excess: dict[int, tuple[int, int]] = {}
+        """Map from a client to its quota, and the least by which it has exceeded that quota at any PUT."""
+        self.next_checked = 0
+        """The segment at which the next health query resumes the check of the files, or 0 after a complete round."""
+        self._cut_to_segments()
+        self._recover()
+        self._allocate_ballast()
+
+    def put(
+        self,
+        name: bytes,
+        block: bytes | memoryview,
+        owner: int,
+        quota_bytes: int | None = None,
+        draw: int = Overdraft.NOTHING,
+    ) -> Status:
+        """Store a block, which is durable after the next :meth:`commit`.
+
+        If the block exists already, remove its garbage mark and rewrite it if it is damaged.
+        """
+        if name_of(block) != name:
+            return Status.WRONG_NAME
+        if len(self._recent) >= RECENT_MAX or self._log.end - self._index.end >= SEGMENT_BYTES:
+            self._catch_up()
+        entry = self._find(name)
+        size = footprint(len(block))
+        if quota_bytes is None:
+            self._least_excess.pop(owner, None)
+        is_over_quota = quota_bytes is not None and size > self._quota_left(owner, quota_bytes, draw)
+        if is_over_quota and is_charged(entry, owner):
+            return Status.OVER_QUOTA
+        if entry is not None:
+            self._put_again(entry, block, owner)
+        elif not self._take_from_disk(size, draw):
+            return Status.FULL
+        else:
+            self._add(record := self._log.append(name, block, owner))
+            if record.place // SEGMENT_BYTES != self._segment:
+                self._segment = record.place // SEGMENT_BYTES
+                self._new_segments.add(self._segment)
+        self.change_log.note(name)
+        return Status.OK
+
+    def commit(self) -> None:
+        """Make all puts durable."""
+        self._log.sync()
+        if self._new_segments:
+            self._retry_without_ballast(lambda: self._index.expect(self._new_segments))
+            self._new_segments.clear()
+        if self._owes_pardon:
+            self._catch_up()
+
+    def get(self, name: bytes) -> bytes | None:
+        """Return a block, or None if it is missing or damaged.  Sending a damaged copy would look like a lie."""
+        entry = self._find(name)
+        block = None if entry is None else self._log.serve(entry.record)
+        if entry is not None and block is None:
+            self.losses.note(f"a block in {self._directory} is damaged", name)
+        elif name in self.losses:
+            self.losses.forget([name])
+        return block
+
+    def has(self, name: bytes) -> bool:
+        """Return whether a block is stored, without reading its data."""
+        entry = self._find(name)
+        return entry is not None and self._is_here(entry)
+
+    def has_quota_owner(self, name: bytes) -> bool:
+        """Return whether a block is stored, and belongs to a client that has a quota."""
+        entry = self._find(name)
+        return entry is not None and abs(entry.record.owner) in self.quotas
+
+    def require_in_place(self) -> bool:
+        """Raise StorageError if the path now leads to another directory, whose segments a PUT would overwrite.
+
+        Return False if it leads nowhere.
+        """
+        try:
+            status = self._directory.stat()
+        except OSError:
+            return False
+        if not os.path.samestat(self._opened, status):
+            raise StorageError(f"{self._directory} was replaced, as when a disk is mounted, and will be reopened")
+        return True
+
+    def condition(self) -> StoreHealth:
+        """Check for deleted or truncated files, and return the server's health report."""
+        self._folder.require(*_DATABASES)
+        self._catch_up()
+        self._check_some_segments()
+        if (notice := self._directory / LOSS_NOTICE).exists():
+            self.losses.note(f"the replica is rebuilt, so {self._directory} may lack blocks", level=logging.WARNING)
+            notice.unlink()
+        return StoreHealth(self._clock(), self.losses.count(), self._pins.dropped)
+
+    def usage(self) -> Usage:
+        """Return the space used, in total and by client, and the space left."""
+        charged = {owner: self._charged(owner, self.quotas.get(owner, 0)) for owner in map(abs, +self._bytes)}
+        return Usage(self._clock(), self._blocks, self._bytes.total(), *self._disk_space(), charged)
+
+    def left(self, owner: int, disk_bytes: int) -> SpaceNotice:
+        """Return how much more a client may store, given its quota and ``disk_bytes`` of available disk space."""
+        quota = self.quotas.get(owner)
+        quota_left = disk_bytes if quota is None else max(0, quota - self._charged(owner, quota))
+        return (
+            SpaceNotice(Status.OVER_QUOTA, quota_left)
+            if quota_left < disk_bytes
+            else SpaceNotice(Status.FULL, disk_bytes)
+        )
+
+    def free(self) -> int:
+        """Return the free bytes on the disk, excluding the reserve."""
+        return self._disk_space()[0]
+
+    def page(self, after: bytes) -> list[Listed]:
+        """Return the next page of blocks in name order, starting after the name ``after``."""
+        self._catch_up()
+        return self._index.page(after)
+
+    def condemn(self, names: Sequence[bytes], began_ns: int) -> set[bytes]:
+        """Mark blocks as garbage unless they were put since ``began_ns``.  Return the newly marked names."""
+        now, entries = self._clock(), self._entries(names)
+        if now < began_ns:  # The clock was set back, so new PUTs look old, and a new mark would too.
+            return set()
+        self._reset_future_times(entries, now)
+        return self._mark([entry for entry in entries if may_condemn(entry, began_ns, self._opened_ns)], now)
+
+    def pardon(self, names: Sequence[bytes]) -> set[bytes]:
+        """Remove the garbage mark from blocks, and return the names of those that had one."""
+        return self._mark([one for one in self._entries(names) if one.condemned_ns and self._is_here(one)], 0)
+
+    def charge(self, names: Sequence[bytes], payer: Callable[[Record], int]) -> set[bytes]:
+        """Charge each block to the client that ``payer`` returns for it.  Return the names whose owner has changed.
+
+        The number is negated for a client that did not put the block, and is 0 for nobody.
+        """
+        changed = [
+            entry._replace(record=entry.record._replace(owner=owner))
+            for entry in self._entries(names)
+            if (owner := payer(entry.record)) != entry.record.owner
+        ]
+        if changed:
+            self._save(changed)
+            self._count()
+        for entry in changed:
+            self.change_log.note(entry.record.name)
+        return {entry.record.name for entry in changed}
+
+    def delete(self, names: Sequence[bytes], before_ns: int) -> set[bytes]:
+        """Delete the blocks that were marked before ``before_ns`` and are not pinned.  Return their names."""
+        due = [entry.record for entry in self._entries(names) if may_delete(entry, before_ns)]
+        records = [record for record in due if not self._is_kept(record.name, before_ns)]
+        deleted = {record.name for record in records}
+        # Erase the data first, so that after a crash the blocks are still listed and get deleted again.
+        self._retry_without_ballast(lambda: self._log.erase(records))
+        self._retry_without_ballast(lambda: self._index.delete(records))
+        self._blocks -= len(records)
+        for record in records:
+            self._bytes[record.owner] -= footprint(record.size)
+            self._condemned[record.owner] -= footprint(record.size)
+        for segment in {record.place // SEGMENT_BYTES for record in records}:
+            if self._index.is_empty(segment):
+                self._log.remove(segment)
+                self._segment = -1
+        self._retry_without_ballast(lambda: self._pins.forget(deleted))
+        self.losses.forget(deleted)
+        self._allocate_ballast()
+        return deleted
+
+    def pin(self, names: Sequence[bytes], until_ns: int, client: int, retain: bool = False) -> set[bytes]:
+        """Pin blocks until ``until_ns``, and return the names of those that are stored here.
+
+        The missing blocks are protected from deletion until the client's next PIN, so it can put and pin them without a
+        race.
+        """
+        self._folder.require(*_DATABASES)
+        here = {entry.record.name for entry in self._entries(names) if self._is_here(entry)}
+        self._retry_without_ballast(lambda: self._pins.extend(here, self._clock(), until_ns))
+        if retain:
+            self._retry_without_ballast(lambda: self._pins.retain(names, self._clock()))
+        self._awaited[client] = set(names) - here
+        for name in here:
+            self.change_log.note(name)
+        return here
+
+    def is_pinned(self, name: bytes) -> bool:
+        """Return whether a block has an unexpired pin."""
+        return self._pins.until(name) >= self._clock()
+
+    def enter(self, head: bytes, until_ns: int, client: int, dropped: int, is_copy: bool = False) -> bool:
+        """Add a snapshot to the catalog, and return whether that succeeded.
+
+        Its header block, ``head``, must be pinned here until ``until_ns``.  ``dropped`` must identify the last order to
+        drop snapshots that was applied here, because a newer order may have ended some of the snapshot's pins.
+        """
+        if dropped != self._pins.dropped or not self._clock() <= until_ns <= self._pins.until(head):
+            return False
+        return self._retry_without_ballast(
+            lambda: self._pins.enter(CatalogRow(head, client, is_copy, self._clock(), until_ns))
+        )
+
+    def catalog(self) -> list[CatalogRow]:
+        """Return the catalog rows of the snapshots that have not expired."""
+        return self._pins.catalog(self._clock())
+
+    def drop(self, since_ns: int, version: int) -> None:
+        """Drop the snapshots taken since ``since_ns``, unless this version of cluster.toml was already applied."""
+        if version > self._pins.dropped:
+            self._retry_without_ballast(lambda: self._pins.drop(since_ns, version, self._clock()))
+            log.warning("the snapshots since %s are dropped", time.ctime(since_ns // 10**9))
+
+    def drop_oldest(self, before_ns: int, version: int, began_ns: int) -> None:
+        """Drop the old snapshots, except those that a RETAIN request has protected since ``began_ns``.
+
+        Do nothing if the order in this ``version`` of cluster.toml was already applied.
+        """
+        if version > self._pins.dropped:
+            self._retry_without_ballast(lambda: self._pins.drop_oldest(before_ns, version, began_ns, self._clock()))
+            log.warning("the snapshots before %s are dropped", time.ctime(before_ns // 10**9))
+
+    def news(self, cursor: bytes) -> ChangeFeedPage:
+        """Return a page of the change feed for a resize: blocks put, pinned, marked or unmarked since ``cursor``."""
+
+        def listing(after: bytes) -> list[bytes]:
+            return [self._change_row(listed.name) for listed in self.page(after)]
+
+        return self.change_log.news(cursor, self._clock(), listing, self._change_row)
+
+    def carry(self, promises: Mapping[bytes, BlockMetadata]) -> set[bytes]:
+        """Import blocks' owners, pins and garbage marks during a resize.  Return the names that are stored here.
+
+        An owner of 0 leaves a block's owner unchanged.  A mark gets the current time, because it may have missed a PUT.
+        """
+        self._folder.require(*_DATABASES)
+        here = {entry.record.name: entry for entry in self._entries(list(promises)) if self._is_here(entry)}
+        changed = []
+        for name, entry in here.items():
+            record = entry.record._replace(owner=promises[name].owner or entry.record.owner)
+            if (
+                carried := IndexEntry(record, entry.put_ns, self._clock() if promises[name].is_condemned else 0)
+            ) != entry:
+                changed.append(carried)
+        self._save(changed)
+        self._count()
+        if pinned := [(name, *promises[name][1:3]) for name in sorted(here) if promises[name].until_ns]:
+            self._retry_without_ballast(lambda: self._pins.carry(pinned))
+        return set(here)
+
+    def carry_row(self, row: CatalogRow) -> bool:
+        """Import a catalog row during a resize, keeping its client and times.  Return whether it was accepted."""
+        return self._retry_without_ballast(lambda: self._pins.enter(row))
+
+    def now(self) -> int:
+        """Return the time by the store's clock."""
+        return self._clock()
+
+    def close(self) -> None:
+        """Close the files without flushing anything, as if the process had been killed."""
+        self._index.close()
+        self._pins.close()
+        self._log.close()
+
+    def _change_row(self, name: bytes) -> bytes:
+        entry, pin = self._find(name), self._pins.of(name, self._clock())
+        return b"" if entry is None else name + PROMISE.pack(abs(entry.record.owner), *pin, entry.condemned_ns > 0)
+
+    def _is_here(self, entry: IndexEntry) -> bool:
+        """Return whether an indexed block is neither known to be damaged nor erased.
+
+        A crash during a deletion leaves entries for erased blocks.  These are always marked and unpinned, so only such
+        entries are checked on disk.
+        """
+        name = entry.record.name
+        may_be_erased = entry.condemned_ns > 0 and not self.is_pinned(name)
+        return name not in self.losses and not (may_be_erased and self._log.is_erased(entry.record))
+
+    def _is_kept(self, name: bytes, before_ns: int) -> bool:
+        """Return whether a block is protected from deletion: it is pinned, or was missing at some client's last PIN."""
+        is_awaited = any(name in names for names in self._awaited.values())
+        return is_awaited or is_spared(self._pins.until(name), before_ns, self._clock())
+
+    def _check_some_segments(self) -> None:
+        """Check the next segment files in rotation, and all of them if one has lost data.
+
+        The newest is always checked, because PUTs would otherwise keep going to a deleted file.
+        """
+        wanted = self._index.lengths(self.next_checked, _SEGMENTS_PER_CHECK)
+        self.next_checked = max(wanted) + 1 if len(wanted) == _SEGMENTS_PER_CHECK else 0
+        wanted |= self._index.lengths((self._log.end - 1) // SEGMENT_BYTES, 1)
+        if any(self._log.length(segment) < length for segment, length in wanted.items()):
+            self._cut_to_segments()
+
+    def _cut_to_segments(self) -> None:
+        """Record a loss if segment files are missing or too short, and remove their lost blocks from the index."""
+        wanted = self._index.lengths()
+        short = {segment: length for segment in wanted if (length := self._log.length(segment)) < wanted[segment]}
+        if short:
+            lost = f"{counted(len(short), 'segment')} removed or cut short, such as {min(short):08x}{SUFFIX}"
+            self.losses.note(f"{self._directory} has lost blocks ({lost})")
+            self._retry_without_ballast(lambda: self._index.cut(short))
+            self._segment = -1
+            self._count()
+
+    def _count(self) -> None:
+        owners = self._index.owners()
+        self._blocks = sum(blocks for _, blocks, _ in owners)
+        self._bytes = Counter({owner: size for owner, _, size in owners})
+        self._condemned = Counter(dict(self._index.condemned()))
+
+    def _charged(self, owner: int, quota_bytes: int) -> int:
+        """Return the bytes charged to a client's quota.
+
+        Blocks marked as garbage are exempt, up to the size of the quota, so that quota is freed long before they may be
+        deleted.  Garbage that others put is exempt without limit.
+        """
+        assigned = self._bytes[-owner] - self._condemned[-owner] if owner else 0
+        return assigned + self._bytes[owner] - min(self._condemned[owner], quota_bytes)
+
+    def _quota_left(self, owner: int, quota_bytes: int, draw: int) -> int:
+        """Return the bytes that a PUT may add.  Truncations keep their overdraft if a quota is set below the usage."""
+        excess = self._charged(owner, quota_bytes) - quota_bytes
+        known_quota, least = self._least_excess.get(owner, (quota_bytes, excess))
+        least = max(0, min(least, excess) if known_quota == quota_bytes else excess)
+        self._least_excess[owner] = (quota_bytes, least)
+        return OVERDRAFT_BYTES[draw] - excess + (least if draw == Overdraft.SHORTENING else 0)
+
+    def _take_from_disk(self, size: int, draw: int) -> bool:
+        """Return whether a new block may use ``size`` bytes of disk, and account for any use of reserved space.
+
+        ``draw`` is the PUT's ``Overdraft``.  Half of ``BALLAST_BYTES`` is always left free for the index.
+        """
+        if self.free() >= size:
+            self._overdrawn = 0
+            return True
+        if self._overdrawn + size > OVERDRAFT_BYTES[draw]:
+            return False
+        if draw == Overdraft.SHORTENING and self._disk_space(BALLAST_BYTES // 2)[0] < size:
+            (self._directory / "ballast").unlink(missing_ok=True)
+        if self._disk_space(BALLAST_BYTES // 2)[0] < size:
+            return False
+        self._overdrawn += size
+        return True
+
+    def _recover(self) -> None:
+        for record in self._log.recover(self._index.end):
+            if self._find(record.name) is None:
+                self._add(record)
+            if len(self._recent) > RECENT_MAX:
+                log.info("rebuilding the index of %s", self._directory)
+                self._catch_up()
+
+    def _find(self, name: bytes) -> IndexEntry | None:
+        return self._recent.get(name) or self._index.find(name)
+
+    def _add(self, record: Record) -> None:
+        self._recent[record.name] = IndexEntry(record, self._clock())
+        self._blocks += 1
+        self._bytes[record.owner] += footprint(record.size)
+
+    def _put_again(self, entry: IndexEntry, block: bytes | memoryview, owner: int) -> None:
+        record = entry.record
+        if self._log.read(record) is None:
+            self._log.write(record._replace(owner=abs(record.owner)), block)
+        self._log.adopt(record.place // SEGMENT_BYTES)
+        self._count_marks([entry], 0)
+        if is_charged(entry, owner):
+            self._bytes[record.owner] -= footprint(record.size)
+            self._bytes[owner] += footprint(record.size)
+            record = record._replace(owner=owner)
+        self._recent[record.name] = IndexEntry(record, self._clock())
+        self._owes_pardon |= bool(entry.condemned_ns)
+        self.losses.forget([record.name])
+
+    def _reset_future_times(self, entries: list[IndexEntry], now: int) -> None:
+        """Reset PUT times and garbage marks that lie in the future.
+
+        Times from a clock that was years ahead would otherwise keep garbage for years.
+        """
+        self._opened_ns = min(self._opened_ns, now)
+        early = [entry for entry in entries if max(entry.put_ns, entry.condemned_ns) > now]
+        self._save([IndexEntry(entry.record, now) for entry in early])
+        self._count_marks(early, 0)
+
+    def _entries(self, names: Sequence[bytes]) -> list[IndexEntry]:
+        self._catch_up()
+        return [entry for name in set(names) if (entry := self._index.find(name)) is not None]
+
+    def _mark(self, entries: list[IndexEntry], condemned_ns: int) -> set[bytes]:
+        self._save([entry._replace(condemned_ns=condemned_ns) for entry in entries])
+        self._count_marks(entries, condemned_ns)
+        for entry in entries:
+            self.change_log.note(entry.record.name)
+        return {entry.record.name for entry in entries}
+
+    def _count_marks(self, entries: list[IndexEntry], condemned_ns: int) -> None:
+        """Update the per-owner totals of marked bytes for entries whose mark becomes ``condemned_ns`` (0 for none)."""
+        for record, _, before_ns in entries:
+            self._condemned[record.owner] += (bool(condemned_ns) - bool(before_ns)) * footprint(record.size)
+
+    def _catch_up(self) -> None:
+        """Sync the log, and write the recent entries to the index."""
+        self._log.sync()
+        self._save(self._recent.values())
+        self._recent.clear()
+        self._new_segments.clear()
+        self._owes_pardon = False
+
+    def _save(self, entries: Collection[IndexEntry]) -> None:
+        if entries:
+            self._retry_without_ballast(lambda: self._index.save(entries, self._log.end))
+            self._allocate_ballast()
+
+    def _disk_space(self, kept: int = 0) -> tuple[int, int]:
+        """Return the disk's free and total bytes, less the reserve, or less ``kept`` if that is given."""
+        disk = os.statvfs(self._directory)
+        free, total = disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize
+        kept = kept or max(self.reserve_bytes, BALLAST_BYTES)
+        return max(0, free - kept), max(0, total - kept)
+
+    def _retry_without_ballast(self, change: Callable[[], T]) -> T:
+        """Call ``change``.  On a disk error, free space by deleting the preallocated ballast file, and retry once."""
+        try:
+            return change()
+        except (OSError, sqlite3.OperationalError):
+            (self._directory / "ballast").unlink(missing_ok=True)
+            return change()
+
+    def _allocate_ballast(self) -> None:
+        """Preallocate the ballast file, which holds back disk space for emergencies, if enough space is free."""
+        if self._disk_space()[0] >= BALLAST_BYTES:
+            with contextlib.suppress(OSError), (self._directory / "ballast").open("ab") as file:
+                if file.tell() < BALLAST_BYTES:
+                    os.posix_fallocate(file.fileno(), 0, BALLAST_BYTES)

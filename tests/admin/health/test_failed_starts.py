@@ -1,0 +1,62 @@
+"""What ``status`` knows of a replica that has failed to start."""
+
+import subprocess
+import sys
+from contextlib import closing
+
+import pytest
+
+from qunfs import cluster
+from qunfs.admin.health.advice import advised
+from qunfs.admin.health.codes import Code
+from qunfs.admin.health.collect import collect_servers
+from qunfs.host import processes, serve_options
+from qunfs.objects.genesis import genesis_rows
+from qunfs.server.store import open_store
+
+MISLEADING = "no disk is mounted; use --accept-loss; to rebuild, run: qunfs rebuild\n"
+
+
+@pytest.fixture
+def made(tmp_path):
+    made = cluster.create(tmp_path / "c", b=0, clients=1)
+    genesis = made.genesis
+    with closing(
+        open_store(made.data_directory(0), genesis_rows(genesis.uid, genesis.gid, genesis.mode, genesis.time_ns))
+    ):
+        pass
+    made.run_directory.mkdir(exist_ok=True)
+    processes.server_log(made, 0).parent.mkdir(exist_ok=True)
+    return made
+
+
+def diagnosis(made):
+    view = collect_servers(made)
+    (remedy,) = [one.remedy for one in advised(view) if one.code is Code.REPLICA_DOWN]
+    return list(view.unreadable), list(view.missing_disks), remedy.endswith("--accept-loss")
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    ("name", "content", "expected"),
+    [
+        ("data/unclean", "async another-boot", ([0], [], True)),
+        ("data/data.mdb", "x" * 9000, ([0], [], False)),
+        ("data.mounted", "", ([], [0], False)),
+    ],
+    ids=["power cut", "damage", "bare mount point"],
+)
+def test_the_cause_of_a_failed_start_does_not_come_from_the_log(made, name, content, expected):
+    (made.server_directory(0) / name).write_text(content)
+    command = [sys.executable, "-m", *processes.SERVE.split(), made.directory, "--server", "0"]
+    assert subprocess.run(command, check=False, timeout=60).returncode == 1
+    for line in ("", MISLEADING):
+        processes.server_log(made, 0).write_text(line)
+        assert diagnosis(made) == expected
+
+
+def test_only_an_earlier_release_is_judged_by_its_log(made):
+    processes.server_log(made, 0).write_text(MISLEADING)
+    assert diagnosis(made) == ([0], [], True)
+    serve_options.record(made, 0, "sync", None)
+    assert diagnosis(made) == ([], [], False)

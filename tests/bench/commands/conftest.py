@@ -1,0 +1,3 @@
+from tests.support.commands import default_garbage_collector
+
+__all__ = ["default_garbage_collector"]

@@ -1,0 +1,117 @@
+"""``bench compare --run``, with real replicas."""
+
+import csv
+import json
+import signal
+import subprocess
+
+import pytest
+
+from qunfs.host import mounts, processes
+from tests.bench.commands.commands import bench, result
+from tests.bench.commands.commands import place as place
+from tests.support.clusters import running
+from tests.support.programs import PATIENCE_S, QUNFS, eventually, needs_fuse
+
+pytestmark = [pytest.mark.full, needs_fuse]
+
+
+def rows_in(out):
+    return list(csv.DictReader((out / "levels.csv").read_text().splitlines()))
+
+
+@pytest.mark.long(cases=["with faults"])
+@pytest.mark.parametrize(
+    ("faults", "states"),
+    [("0", ["healthy"]), ("0,1", ["healthy", "healthy", "dead", "lying"])],
+    ids=["one server", "with faults"],
+)
+def test_a_command_runs_in_each_state_and_earlier_results_stay(place, tmp_path, monkeypatch, faults, states):
+    monkeypatch.setenv("WORD", "mine")
+    (out := tmp_path / "bench-results").mkdir()
+    for name in ("levels.csv", "notes.txt", "postmark.json"):
+        (out / name).write_text("old")
+    prepare, run = "mkdir -p a/b && echo $WORD >a/b/f", "cat a/b/f; findmnt -no OPTIONS -T . | grep -o noexec"
+    words = ("-b", faults, "--repeat", 2, "--prepare", prepare, "--run", run, "-o", "noexec", "--delay", 1)
+    made = result("compare", *words, "--in", place.name, cwd=tmp_path)
+    assert {(one["delay_ms"], one["mount_options"], one["repeat"]) for one in made["results"]} == {(1, "noexec", 2)}
+    outputs = {out / "command-output" / run["output"] for one in made["results"] for run in one["runs"]}
+    assert [path.read_text() for path in outputs] == ["mine\nnoexec\n"] * 2 * len(states)
+    assert [row["fault"] for row in rows_in(out)] == states
+    assert [(out / name).read_text() for name in ("earlier-1/levels.csv", "notes.txt", "postmark.json")] == ["old"] * 3
+
+
+@pytest.mark.parametrize("command", ["touch f; exit 3", "cat .pmrc; true"], ids=["fails", "idle"])
+def test_a_command_must_succeed_and_use_the_mount(place, tmp_path, command):
+    ended = bench("compare", "-b", 0, "--prepare", "touch g", "--run", command, "--in", place, cwd=tmp_path)
+    assert ended.returncode == 1
+    assert (tmp_path / ended.stderr.split()[-1]).is_file()
+    assert not (tmp_path / "bench-results/levels.json").exists()
+
+
+def test_an_interruption_ends_the_command_and_its_children(place, tmp_path):
+    command, note = "setsid sleep 1000 >f & echo $! >$OLDPWD/pid; wait", tmp_path / "pid"
+    with subprocess.Popen([*QUNFS, "bench", "compare", "-b0", "--run", command, "--in", place], cwd=tmp_path) as child:
+        pid = int(eventually(lambda: note.exists() and note.read_text()))
+        child.send_signal(signal.SIGINT)
+        assert child.wait(PATIENCE_S) == 130
+    assert not processes.wait_gone([pid], PATIENCE_S)
+
+
+def test_unlike_clusters_share_a_table_that_counts_their_dead_servers(place, tmp_path):
+    with running(tmp_path / "a", b=0, contents="replicated"), running(tmp_path / "b", b=0, t=1) as second:
+        processes.stop(second, [2])
+        result(
+            "compare", "--cluster", "a", "--cluster", "b", "--quick", "--run", "touch f", "--in", place, cwd=tmp_path
+        )
+    rows = rows_in(out := tmp_path / "bench-results")
+    assert [(row["servers_down"], float(row["share_of_first"]) > 0) for row in rows] == [("0", True), ("1", True)]
+    assert [one["struck"] for one in json.loads((out / "levels.json").read_text())["results"]] == [[], [2]]
+
+
+@pytest.mark.parametrize(
+    ("command", "is_marked"),
+    [("touch f; sleep 1000 &", True), ("touch f; setsid -f sleep 1000", True), ("touch f & wait", False)],
+    ids=["background", "detached", "awaited"],
+)
+def test_a_command_that_leaves_processes_is_marked(place, tmp_path, command, is_marked):
+    made = result("compare", "-b", 0, "--repeat", 1, "--run", command, "--in", place, cwd=tmp_path)
+    (row,) = rows_in(tmp_path / "bench-results")
+    assert (made["left_running"], row["left_running"]) == (is_marked, str(int(is_marked)))
+
+
+def test_the_table_explains_a_command_and_keeps_its_report(place, tmp_path):
+    words = ("--repeat", 1, "--durability", "async", "--run", "mkdir a b c && echo done >report")
+    made = result("compare", "-b", 0, *words, "--in", place, cwd=tmp_path)
+    (row,) = rows_in(tmp_path / "bench-results")
+    assert (made["durability"], row["durability"], made["fsyncs_per_op"]) == ("async", "async", 0)
+    assert made["plain_seconds"] > 0
+    assert float(row["share_of_first"]) == 1
+    assert float(row["round_trips"]) == made["round_trips_per_op"] >= 4
+    assert float(row["mount_cpu_s"]) == pytest.approx(made["client_cpu_us_per_op"] / 1e6)
+    assert float(row["servers_cpu_s"]) == pytest.approx(made["server_cpu_us_per_op"] / 1e6)
+    assert row["file_system"] == made["file_system"] == mounts.mount_of(place)[1]
+    assert (tmp_path / "bench-results/command-output/b0-healthy-1.files/report").read_text() == "done\n"
+
+
+@pytest.mark.parametrize("command", ["./job.sh", "cat job.sh; true"], ids=["fails", "idle"])
+def test_a_relative_path_to_the_users_directory_is_pointed_out(place, tmp_path, command):
+    (tmp_path / "job.sh").touch()
+    ended = bench("compare", "-b", 0, "--repeat", 1, "--run", command, "--in", place, cwd=tmp_path)
+    assert ended.returncode == 1
+    assert "$OLDPWD/job.sh" in ended.stderr
+
+
+@pytest.mark.parametrize("words", [("compare", "--run=a", "--run", "b"), ("postmark", "--config=a", "--config=b")])
+def test_a_second_job_is_refused(tmp_path, words):
+    assert bench(*words, cwd=tmp_path).returncode == 2
+
+
+@pytest.mark.parametrize("flags", [(), ("--no-prediction",)], ids=["default", "left out"])
+def test_the_prediction_comes_from_runs_of_its_own(place, tmp_path, flags):
+    words = ("-b", "0,1", "--under", "healthy", "--repeat", 1, "--run", "touch f; echo >>$OLDPWD/runs", *flags)
+    made = result("compare", *words, "--in", place, cwd=tmp_path)
+    assert [one.get("predicted_ops_per_s", 0) > 0 for one in made["results"]] == [not flags] * 2
+    # Clocked runs use only TCP.  Others may have a stray TCP connection.
+    assert [(one["repeat"], one["unix_connections"] > 0) for one in made["results"]] == [(1, True)] * 2
+    assert len((tmp_path / "runs").read_text()) == (3 if flags else 5)

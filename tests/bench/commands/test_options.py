@@ -1,0 +1,52 @@
+import pytest
+import typer
+
+from qunfs.bench.commands import attack, options
+from qunfs.bench.commands.options import Numbers
+from qunfs.bench.report.attack_table import rows
+
+
+@pytest.mark.parametrize(
+    ("text", "wanted"), [("1", [1]), ("0-5", [0, 1, 2, 3, 4, 5]), ("0,2", [0, 2]), ("2,0-1, 1", [0, 1, 2])]
+)
+def test_levels_of_faults(text: str, wanted: list[int]) -> None:
+    assert list(options.faults(text)) == wanted
+
+
+@pytest.mark.parametrize("text", ["", "x", "1-", "-1", "1,,2", "5-0", "0-99", "1.5"])
+def test_other_levels_are_refused(text: str) -> None:
+    with pytest.raises(typer.BadParameter, match="give numbers"):
+        options.faults(text)
+
+
+def test_numbers_are_shown_as_they_are_written() -> None:
+    assert str(Numbers([0, 1, 2, 3])) == "0-3"
+    assert str(Numbers([1, 4, 16])) == "1,4,16"
+    assert options.faults(str(Numbers(range(6)))) == Numbers(range(6))
+
+
+def test_no_client_is_refused() -> None:
+    with pytest.raises(typer.BadParameter, match="from 1 to"):
+        options.client_counts("0")
+
+
+def test_attacks_are_named() -> None:
+    assert attack.kinds("barriers, frames,barriers") == ("barriers", "frames")
+    assert str(attack.kinds("barriers,frames")) == "barriers,frames"
+    with pytest.raises(typer.BadParameter, match="'nice' is not an attack; choose from: barriers"):
+        attack.kinds("nice")
+    with pytest.raises(typer.BadParameter, match="from 1 to"):
+        attack.faults("0-1")
+
+
+def test_an_attack_has_one_row_with_all_kinds_of_work() -> None:
+    latency = {"p99": 2000.0, "max": 3000.0}
+    shares = {"goodput_share": 0.0, "p99_share": 12.5, "longest_wait_share": 4.0}
+    records = [
+        {"b": 1, "variant": name, "attackers": count, "work": work, "ops_per_s": 150.0, "disturbed": count > 0,
+         "latency_us": latency, **shares}
+        for name, count in (("none", 0), ("barriers", 5)) for work in ("contested", "own", "files", "quiet")
+    ]  # fmt: skip
+    shown = [[cell(row) for _, cell in attack.COLUMNS] for row in rows(records)]
+    without, beside = ["1", "none", "0"], ["1", "barriers", "5"]
+    assert shown == [[*without, *["150/s / 2 / 3 ms"] * 4], [*beside, *["0* / 12.5 / 4"] * 4]]

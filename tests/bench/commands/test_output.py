@@ -1,0 +1,43 @@
+"""The printer of the benchmarks' tables."""
+
+from collections import Counter
+
+import pytest
+
+from qunfs.bench.commands.output import print_table
+from qunfs.bench.commands.report import print_levels
+from qunfs.bench.harness.result_format import document
+from qunfs.cli import output
+from tests.support.comparisons import comparison
+
+
+@pytest.mark.parametrize("width", [60, 80, 132])
+def test_a_wide_table_fits_with_all_its_words_and_numbers(capsys, monkeypatch, width):
+    monkeypatch.setattr(output, "PLAIN_WIDTH", width)
+    head = ["where", "empty", *(f"transactions/s of-{number}" for number in range(12))]
+    names = ["[bold]one", "a label that is much longer than a third of the screen"]
+    rows = [[name, "-", *(f"{1_067_000 + len(name) * step:,}*" for step in range(12))] for name in names]
+    print_table(head, rows)
+    text = capsys.readouterr().out
+    assert max(map(len, text.splitlines())) <= width
+    assert set(Counter(" ".join([*head, *rows[0], *rows[1]]).split()) - Counter(text.split())) == {"empty", "-"}
+    assert all("[bold]one" in part for part in text.split("\n\n"))
+
+
+def test_a_command_with_a_liar_and_a_prediction_fits_a_terminal(capsys, monkeypatch):
+    monkeypatch.setattr(output, "PLAIN_WIDTH", 80)
+    head = ["level", "state", "seconds", "spread", "speed", "predicted", "lies", "round trips", "mount s", "servers s"]
+    row = ["b=1, t=2", "1 lying", "12.34*", "12.01-13.56", "45%?", "85% +-13", "1,234", "12,345", "10.05", "20.08"]
+    print_table(head, [row])
+    last = capsys.readouterr().out.splitlines()[-1]
+    assert (last.split(), len(last) <= 80) == (" ".join(row).split(), True)
+
+
+def test_the_table_of_levels_with_a_prediction_fits_a_terminal(capsys, monkeypatch):
+    monkeypatch.setattr(output, "PLAIN_WIDTH", 80)
+    records = comparison()
+    for one in records:
+        one |= {"predicted_share": 1, "predicted_error": 0.15, "predicted_ops_per_s": 100}
+    print_levels([document("levels", records)])
+    last = capsys.readouterr().out.split("\n\n")[-1]
+    assert {"PostMark", "predicted", "stall"} <= set(last.split())

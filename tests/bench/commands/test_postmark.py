@@ -1,0 +1,77 @@
+"""``qunfs bench postmark`` says what it measured, and gives no speed for writes that failed."""
+
+import subprocess
+
+import pytest
+
+from qunfs.bench.report.conclusions import in_memory
+from qunfs.bench.report.html_page import page
+from tests.bench.commands.commands import bench, result
+from tests.support.commands import here
+from tests.support.disks import disk
+from tests.support.programs import needs, needs_fuse
+
+
+@pytest.mark.full
+@needs("postmark")
+def test_the_file_system_behind_a_directory_is_named(tmp_path):
+    code, said = here(
+        "bench", "postmark", "--files", 20, "--transactions", 20, "--attempts", 1, "--directory", tmp_path
+    )
+    found = subprocess.check_output(["findmnt", "-no", "FSTYPE,TARGET", "-T", tmp_path], text=True)
+    assert code == 0
+    assert " ".join(found.splitlines()[-1].split()) in said.replace(" file system at", "")
+    assert "CPU" not in said
+
+
+@pytest.mark.full
+@needs_fuse
+@needs("postmark")
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("postmark", "--config", "job", "--directory", "small"),
+        ("postmark", "--config", "job", "-b", 0, "--in", "small"),
+        (
+            "compare",
+            "--run",
+            "postmark $OLDPWD/job",
+            "-b",
+            0,
+            "--repeat",
+            1,
+            "--in",
+            "small",
+            "--contents",
+            "replicated",
+        ),
+    ],
+    ids=["directory", "cluster", "command"],
+)
+def test_a_full_disk_gives_no_result(tmp_path, words):
+    settings = ("size 4000000", "number 30", "transactions 10", "write 1048576", "read 1048576", "buffering false")
+    (tmp_path / "job").write_text("".join(f"set {one}\n" for one in settings) + "run\nquit\n")
+    with disk(tmp_path / "small", "size=48m") as small:
+        ended = bench(*words, "--json", "out", cwd=tmp_path)
+        left = [path.suffix for path in small.iterdir()]
+    assert (ended.returncode, ended.stdout, (tmp_path / "out").exists()) == (1, "", False), ended.stderr
+    assert left == [".log"] * ("--in" in words)
+
+
+@pytest.mark.full
+@needs_fuse
+@needs("postmark")
+def test_a_run_in_memory_is_marked(tmp_path):
+    with disk(tmp_path / "memory", "size=200m") as memory:
+        made = result("postmark", "-b", 0, "--files", 20, "--transactions", 20, "--attempts", 1, "--in", memory)
+    assert (made["file_system"], made["in_memory"]) == ("tmpfs", True)
+    assert len(lines := in_memory([made])) == 1
+    assert lines[0] in page([made], [])
+
+
+@pytest.mark.full
+@needs_fuse
+@needs("postmark")
+def test_several_levels_get_a_prediction(tmp_path):
+    made = result("postmark", "-b", "0,1", "--files", 20, "--transactions", 20, "--attempts", 1, "--in", tmp_path)
+    assert [one["predicted_ops_per_s"] > 0 for one in made["results"]] == [True, True]

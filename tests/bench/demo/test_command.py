@@ -1,0 +1,137 @@
+"""The demo runs with or without a mount, and speeds from uncompiled code are labelled."""
+
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from qunfs import native
+from qunfs.bench import system
+from qunfs.bench.commands.output import sink
+from qunfs.bench.demo import command as demo
+from qunfs.bench.demo import view as demo_view
+from qunfs.bench.demo.replay import PostmarkReplay
+from qunfs.bench.harness import machine
+from qunfs.bench.report import conclusions
+from qunfs.bench.workloads.metadata.direct_postmark import PostmarkReplayer
+from qunfs.bench.workloads.postmark import postmark
+from qunfs.bench.workloads.postmark.postmark_trace import Action
+from qunfs.host import fuse_checks, processes
+from qunfs.protocol.model.errors import LocalError
+from tests.support.programs import PATIENCE_S, QUNFS, needs, needs_fuse, said
+
+pytestmark = pytest.mark.full
+
+
+SMALL = ("demo", "-b", "0", "--files", "10", "--transactions", "20")
+RIGHT = "PostMark's counts are right"
+
+
+@pytest.fixture
+def no_device(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setattr(fuse_checks, "DEVICE", str(tmp_path / "fuse"))
+    monkeypatch.setattr(postmark, "find_program", lambda: "postmark")
+
+
+def test_without_the_device_it_says_so_first_and_has_the_same_faults(
+    no_device: None, capsys: pytest.CaptureFixture[str]
+) -> None:
+    demo.demo(files=10, transactions=20)
+    out, err = capsys.readouterr()
+    assert out.startswith(f"{fuse_checks.DEVICE}: not there")
+    for expected in ("client library", "server 1 killed", "server 1 back", RIGHT):
+        assert expected in out
+    assert ("ran uncompiled" in err) != native.active()
+
+
+@needs_fuse
+@needs("postmark")
+def test_it_mounts_where_it_can() -> None:
+    out = said(*SMALL)
+    assert "mounted on" in out
+    assert RIGHT in out
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("mounted", [pytest.param(True, marks=[needs_fuse, needs("postmark")]), False])
+def test_the_client_catches_the_liar_and_the_table_comes_last(mounted, monkeypatch, capsys) -> None:
+    monkeypatch.setattr(demo, "_check_machine", lambda: mounted)
+    demo.demo(files=100, transactions=1000)
+    out = capsys.readouterr().out
+    table = out.rpartition("\n\n")[2]
+    assert ("mounted on" in out) == mounted
+    assert re.search(r"[1-9]\d* answers? from server 1 ", table)
+    assert int(re.search(r"false replies +([\d,]+)", table)[1].replace(",", "")) > 100
+    assert RIGHT in table.splitlines()[-1]
+
+
+@pytest.mark.quick
+def test_the_table_fits_a_terminal_and_accuses_only_by_evidence() -> None:
+    proofs = [{"server": server, "count": 2} for server in (3, 4)]
+    table = demo_view.summary(2, [2000, 1500, None], proofs)
+    assert max(map(len, table.splitlines())) < 80
+    assert re.findall(r"\d[\d,]*%?", table) == ["2,000", "2", "1,500", "75%", "2", "4", "3,", "4"]
+    assert "from server" not in demo_view.summary(1, [None, 5, 5], [])
+
+
+@needs_fuse
+@needs("postmark", "setpriv")
+def test_it_goes_on_when_the_kernel_refuses_the_mount() -> None:
+    restriction = ["--bounding-set=-sys_admin", "--inh-caps=-sys_admin"] if os.geteuid() == 0 else ["--no-new-privs"]
+    out = subprocess.check_output(["setpriv", *restriction, *QUNFS, *SMALL], text=True, timeout=PATIENCE_S)
+    assert "cannot be mounted" in out
+    assert RIGHT in out
+
+
+def test_other_failures_of_the_mount_are_not_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
+    def crash(_: system.System) -> None:
+        raise LocalError("the mount crashed")
+
+    monkeypatch.setattr(demo, "_check_machine", lambda: True)
+    monkeypatch.setattr(system, "mount", crash)
+    with pytest.raises(LocalError, match="crashed"):
+        demo.demo(malevolent=0, files=10, transactions=20)
+
+
+def test_the_replay_notices_lost_writes(no_device: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def lose(self: PostmarkReplayer, action: Action) -> None:
+        pass
+
+    monkeypatch.setattr(PostmarkReplayer, "_wrote", lose)
+    with pytest.raises(LocalError, match="has 0 bytes instead of"):
+        demo.demo(malevolent=0, files=10, transactions=20)
+
+
+def test_the_replay_can_be_interrupted_while_no_server_answers() -> None:
+    def interrupt(_: postmark.Progress) -> None:
+        raise KeyboardInterrupt
+
+    with system.temporary_replicas(0, "async") as made:
+        processes.kill(made.cluster, 0)
+        with pytest.raises(KeyboardInterrupt):
+            PostmarkReplay(made, 10, 20).run(interrupt)
+
+
+@pytest.mark.parametrize("compiled", [False, True])
+def test_uncompiled_benchmarks_and_reports_say_so(
+    compiled: bool, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(native, "active", lambda: compiled)
+    with sink("-"):
+        pass
+    out, err = capsys.readouterr()
+    assert out == ""
+    assert ("ran uncompiled" in err) != compiled
+    assert bool(conclusions.uncompiled([{"workload": "counter", "versions": {"compiled": compiled}}])) != compiled
+
+
+def test_the_advice_to_compile_fits_the_installation(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.delenv(native.PURE, raising=False)
+    assert machine.how_to_compile().startswith("run ./scripts/setup")
+    monkeypatch.setattr(native, "ROOT", tmp_path)
+    monkeypatch.setattr(native, "BUILDS", tmp_path)
+    assert "--force-reinstall" in machine.how_to_compile()
+    monkeypatch.setenv(native.PURE, "1")
+    assert machine.how_to_compile() == "unset QUNFS_PURE"

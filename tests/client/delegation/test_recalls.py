@@ -1,0 +1,98 @@
+"""The rules of docs/internals/delegations.md, "Recalls"."""
+
+from dataclasses import replace
+
+import pytest
+
+from qunfs.client.delegation.caching_client import Mode
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.disk_space import Room
+from qunfs.protocol.model.lease import OPEN, LeaseState, new_lease, pass_for_all
+from tests.support.delegation_calls import (
+    DIR,
+    FILE,
+    NEW,
+    chmod,
+    create,
+    link,
+    on_lease,
+    remove,
+    stat,
+    take,
+)
+from tests.support.delegation_harness import Actor, DelegationHarness
+
+
+def _hoard(hoarder: Actor, number: int) -> bytes:
+    """Open another lease, which is never returned."""
+    hoarder.client._context.passes.returned = pass_for_all(new_lease(3, b"any", 0))
+    lease = new_lease(3, number.to_bytes(3, "big"), 1)
+    assert hoarder.end(hoarder.begin(on_lease(OPEN, lease))).error is None
+    hoarder.client._context.passes.add(pass_for_all(lease))
+    return lease
+
+
+def test_a_dead_holder_is_waited_for_once(stage: DelegationHarness) -> None:
+    stage.holder().is_stopped = True
+    assert 2.2 < stage.other.seconds_for(chmod(FILE, 0o600)) < 2.3
+    assert stage.other.seconds_for(chmod(DIR, 0o700)) < 0.02
+
+
+def test_the_wait_begins_when_the_recall_is_complete(stage: DelegationHarness) -> None:
+    holder = stage.holder()
+    watcher, slow = stage.other, Actor(stage, 3)
+    slow.request_s = 0.5
+    ticket = slow.begin(chmod(FILE, 0o600))
+    while stage.state_of(holder.lease) is LeaseState.OPEN:
+        stage.wait(0.02)
+    holder.is_stopped, slow.request_s = True, watcher.request_s
+    assert holder.knows(stat(FILE))
+    assert slow.reply(ticket).ok
+    assert not holder.knows(stat(FILE))
+
+
+def test_holders_can_recall_each_other(stage: DelegationHarness) -> None:
+    one, two = stage.holder(Mode.ASYNC), Actor(stage, 3, Mode.ASYNC)
+    two.get_busy()
+    two.do(create(ROOT, b"new"))
+    began = stage.clock.now
+    first, second = one.begin(link(NEW, DIR, b"both")), two.begin(link(NEW, DIR, b"both"))
+    assert one.reply(first).ok != two.reply(second).ok
+    assert stage.clock.now - began < 1
+
+
+def test_patience_with_a_hoarder_ends(stage: DelegationHarness) -> None:
+    hoarder, waited = Actor(stage, 3), 0.0
+    for number in range(10):
+        hoarder.do(take(ROOT, _hoard(hoarder, number)))
+        waited += stage.other.seconds_for(chmod(ROOT, 0o777))
+    assert 10 < waited < 14
+    stage.wait(30)
+    hoarder.do(take(ROOT, _hoard(hoarder, 10)))
+    assert stage.other.seconds_for(chmod(ROOT, 0o777)) > 2
+
+
+def test_ever_new_leases_do_not_starve_an_update(stage: DelegationHarness) -> None:
+    hoarder, other = Actor(stage, 3), stage.other
+    hoarder.do(take(ROOT, _hoard(hoarder, 0)))
+    ticket = other.begin(chmod(ROOT, 0o777))
+    for number in range(1, 5):
+        stage.until(lambda number=number: other.counters["recalls"] == number)
+        hoarder.do(take(ROOT, _hoard(hoarder, number)))
+    assert other.reply(ticket).ok
+    assert other.counters["recalls"] == 4
+
+
+@pytest.mark.parametrize("room", [Room.ENOUGH, Room.LOW])
+def test_a_lease_that_was_never_opened_stops_no_removal(stage: DelegationHarness, room: Room) -> None:
+    Actor(stage, 3).do(create(ROOT, b"new").under(new_lease(3, b"tag", 7)))
+    stage.set_room(room)
+    assert stage.other.seconds_for(remove(ROOT, b"new", NEW)) < 0.1
+
+
+def test_a_lease_object_of_another_type_stops_nobody(stage: DelegationHarness) -> None:
+    cheat, lease = Actor(stage, 3), new_lease(3, b"tag", 1)
+    opening = on_lease(OPEN, lease)
+    cheat.end(cheat.begin(replace(opening, objects=((opening.home, "other"),))))
+    cheat.do(take(ROOT, lease))
+    assert stage.other.seconds_for(chmod(ROOT, 0o777)) < 0.1

@@ -1,0 +1,62 @@
+"""In-process lock clients with file layers, on an in-memory namespace and trio's clock."""
+
+import errno
+
+import pytest
+import trio
+
+from qunfs.client.locks.claims import ClaimClient
+from qunfs.client.locks.ranges import END, Kind, Lock
+from qunfs.protocol.model.errors import OutcomeUnknown
+from tests.support.file_layers import ALICE, SUPERUSER
+
+TRIP_S = 0.001
+
+
+class Link:
+    """A simulated network link to the replicas, which adds latency and can be taken down."""
+
+    def __init__(self, core):
+        self.core, self.is_up, self.refusal = core, True, None
+
+    async def _pass(self):
+        await trio.sleep(TRIP_S / 2)
+        while not self.is_up:  # noqa: ASYNC110
+            await trio.sleep(0.5)
+
+    async def query(self, *calls):
+        await self._pass()
+        answers = await self.core.query(*calls)
+        await self._pass()
+        return answers
+
+    async def update(self, call):
+        await self._pass()
+        if self.refusal:
+            raise self.refusal
+        if call.only_if and not call.only_if():
+            await trio.sleep(5)
+            if not call.only_if():
+                raise OutcomeUnknown
+        answer = await self.core.update(call)
+        await self._pass()
+        return answer
+
+
+def lock(obj, owner=1, start=0, end=END, *, shared=False, kind=Kind.RECORD):
+    return Lock(obj, owner, start, end, not shared, kind, pid=owner)
+
+
+async def fails(awaitable, number=errno.EIO):
+    with pytest.raises(OSError) as raised:  # noqa: PT011
+        await awaitable
+    assert raised.value.errno == number
+
+
+async def claims_on(site, obj):
+    return (await ClaimClient(site.core, site.core.client).look_at([obj], ALICE))[0].claims
+
+
+async def revoke(site, obj):
+    for claim in await claims_on(site, obj):
+        await ClaimClient(site.core, site.core.client).revoke(obj, claim, SUPERUSER)

@@ -1,0 +1,135 @@
+"""The journal's file.  The two samples were written by a real mount of the commit in their names."""
+
+import errno
+import os
+import struct
+import zlib
+from pathlib import Path
+
+import pytest
+
+from qunfs.client.vfs.journal import NAME, JournalFile
+from qunfs.protocol.model.errors import LocalError
+from tests.support.journal_samples import SEALED
+
+KILLED = Path(__file__).with_name("journal-040ff6c-killed").read_bytes()
+WITH_BLOCKS = Path(__file__).with_name("journal-2b3e958-sealed").read_bytes()
+METHODS = ["dir.create", "attr.setattr", "dir.rename", "dir.symlink", "dir.mkdir", "dir.rmdir"]
+OF_THIS_BOOT = b"qunfs mount journal 1 " + Path("/proc/sys/kernel/random/boot_id").read_bytes()
+
+
+def unsealed(data):
+    return OF_THIS_BOOT + data.partition(b"\n")[2]
+
+
+def read(folder, data):
+    (folder / NAME).unlink(missing_ok=True)
+    (folder / NAME).write_bytes(data)
+    return JournalFile(folder).backlog()
+
+
+def kept(folder):
+    return JournalFile(folder).backlog().records()
+
+
+@pytest.fixture
+def records(tmp_path):
+    found = read(tmp_path, SEALED).records()
+    (tmp_path / NAME).unlink()
+    return found
+
+
+@pytest.fixture
+def journal(tmp_path):
+    made = JournalFile(tmp_path)
+    yield made
+    made.close([])
+
+
+@pytest.mark.parametrize("data", [SEALED, unsealed(KILLED)], ids=["sealed", "killed"])
+def test_format_1_is_read(tmp_path, data):
+    assert [entry.member.method for entry in read(tmp_path, data).entries] == METHODS
+
+
+def test_format_2_is_read_and_gets_stakes(tmp_path, journal):
+    found = read(tmp_path, WITH_BLOCKS)
+    assert [(entry.member.method, entry.is_held) for entry in found.entries] == [
+        ("attr.commit", True),
+        ("dir.rename", False),
+    ]
+    assert list(found.entries[0].blocks.values()) == [b"one"]
+    journal.close(found.records())
+    assert (tmp_path / NAME).read_bytes().startswith(b"qunfs mount journal 3 sealed\n")
+    assert kept(tmp_path) == found.records()
+    assert found.entries[0].member.stake == found.entries[0].member.home
+    assert (tmp_path / NAME).stat().st_mode & 0o777 == 0o600
+
+
+def test_records_are_appended_and_replaced(tmp_path, journal, records):
+    assert not journal.append(records[0])
+    assert journal.rewrite(records[:1])
+    assert journal.append(records[1])
+    assert kept(tmp_path) == records[:2]
+    assert journal.rewrite(records[2:3])
+    assert journal.append(records[3])
+    assert kept(tmp_path) == records[2:4]
+    journal.close([])
+    assert os.listdir(tmp_path) == []
+
+
+@pytest.mark.full
+def test_a_record_that_was_cut_short_is_left_out(tmp_path, records):
+    data, counts = unsealed(SEALED), []
+    for length in range(len(OF_THIS_BOOT), len(data) + 1):
+        found = read(tmp_path, data[:length]).records()
+        assert found == records[: len(found)]
+        counts.append(len(found))
+    assert counts == sorted(counts)
+    assert counts[-2:] == [len(records) - 1, len(records)]
+
+
+def test_a_sealed_journal_that_was_cut_short_is_damaged(tmp_path):
+    with pytest.raises(LocalError, match="damaged"):
+        read(tmp_path, SEALED[:-1])
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("data", [SEALED, unsealed(SEALED)], ids=["sealed", "unsealed"])
+def test_damage_to_any_byte_is_noticed(tmp_path, data):
+    for at in range(len(data)):
+        with pytest.raises(LocalError, match=r"damaged|another release"):
+            read(tmp_path, data[:at] + bytes([data[at] ^ 0x80]) + data[at + 1 :])
+
+
+@pytest.mark.parametrize("record", [b"\xc1", b"\x01", b"\x80", b"\x93\x02\x05\xc4\x00", b"\x93\x00\xc4\x01x\x90"])
+def test_a_record_that_makes_no_sense_is_damage(tmp_path, record):
+    with pytest.raises(LocalError, match="damaged"):
+        read(tmp_path, OF_THIS_BOOT + struct.pack(">II", len(record), zlib.crc32(record)) + record)
+
+
+@pytest.mark.parametrize(
+    "data", [b"", bytes(4096), b"qunfs mount journal 1 00000000-0000-0000-0000-000000000000\nanything"], ids=len
+)
+def test_what_a_power_cut_leaves_does_not_count(tmp_path, caplog, data):
+    assert not read(tmp_path, data).entries
+    assert "before the machine restarted" in caplog.text
+
+
+def test_another_format_is_refused(tmp_path):
+    with pytest.raises(LocalError, match="another release"):
+        read(tmp_path, SEALED.replace(b"journal 1", b"journal 4"))
+
+
+@pytest.mark.parametrize("code", [errno.ENOSPC, errno.EROFS])
+def test_a_failed_write_leaves_what_was_there(tmp_path, journal, records, monkeypatch, code):
+    def fail(*_):
+        raise OSError(code, os.strerror(code))
+
+    journal.rewrite(records[:1])
+    with monkeypatch.context() as patched:
+        patched.setattr(os, "write", fail)
+        assert not journal.append(records[1])
+        assert not journal.rewrite(records)
+        assert not journal.close(records)
+    assert kept(tmp_path) == records[:1]
+    assert os.listdir(tmp_path) == [NAME]

@@ -1,0 +1,198 @@
+"""A contents folder serves one cluster, until it is handed over."""
+
+import errno
+import os
+import shutil
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from qunfs import cluster
+from qunfs.cli.handover import handover
+from qunfs.client.vfs import journal, store_ownership
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.power_cuts import PowerCuts
+from qunfs.client.vfs.store_ownership import open_folder
+from qunfs.cluster import Cluster, config_updates
+from qunfs.protocol.model.errors import LocalError
+
+pytestmark = pytest.mark.full
+
+
+STORE = "0b1c6a52-7a0e-4d0b-9c57-3f7d2f1f8a11\n"
+
+
+@pytest.fixture
+def first(tmp_path: Path) -> Cluster:
+    return cluster.create(tmp_path / "first", b=0, clients=2)
+
+
+@pytest.fixture
+def second(first: Cluster, tmp_path: Path) -> Cluster:
+    return cluster.create(tmp_path / "second", b=0, clients=1)
+
+
+@pytest.fixture
+def folder(first: Cluster, tmp_path: Path) -> Path:
+    with closing(open_folder(first, tmp_path / "folder")) as store:
+        store.cuts.note(None)  # Every mount leaves this note.
+    return tmp_path / "folder"
+
+
+def released(folder: Path, used_ns: int) -> Path:
+    """A folder as 4934f9b and 51d6617 leave it."""
+    (folder / "data/ab").mkdir(parents=True)
+    (folder / "data/ab/00000000000010ab").write_text("bytes")
+    (folder / "store").write_text(STORE)
+    os.utime(folder / "store", ns=(used_ns, used_ns))
+    return folder
+
+
+def files(folder: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+def refuses(made: Cluster, folder: Path, why: str) -> None:
+    before = files(folder)
+    with pytest.raises(LocalError, match=f"{why}.*qunfs handover"):
+        open_folder(made, folder)
+    assert files(folder) == before
+
+
+def test_a_folder_serves_one_cluster_at_a_time(first: Cluster, second: Cluster, folder: Path) -> None:
+    (folder / "spare/stray").touch()
+    store = (folder / "store").read_text()
+    refuses(second, folder, "another cluster")
+    for giver, taker in ((first, second), (second, first)):
+        handover(folder, taker.directory)
+        open_folder(taker, folder).close()
+        refuses(giver, folder, "another cluster")
+    assert (folder / "store").read_text() == store
+
+
+@pytest.mark.parametrize("in_place", [True, False], ids=["in the default place", "elsewhere"])
+def test_a_copy_goes_to_the_first_cluster_that_opens_it(
+    first: Cluster, second: Cluster, folder: Path, in_place: bool
+) -> None:
+    (folder / "lock-clients.json").write_text('{"format": 1, "state": 1, "hosts": []}')
+    copy = shutil.copytree(folder, second.contents_directory("client-1") if in_place else folder.with_name("copy"))
+    with closing(open_folder(second, copy)) as copied, closing(open_folder(first, folder)) as original:
+        assert copied.identity == original.identity
+    refuses(first, copy, "another cluster")
+    refuses(second, folder, "another cluster")
+    open_folder(second, copy).close()
+
+
+def test_an_original_is_no_copy_wherever_it_is_put(first: Cluster, second: Cluster, folder: Path) -> None:
+    refuses(second, folder.rename(second.contents_directory("client-1")), "another cluster")
+
+
+def test_a_copy_that_its_own_cluster_relies_on_is_protected(first: Cluster, second: Cluster, folder: Path) -> None:
+    refuses(second, shutil.copytree(folder, first.contents_directory("client-1")), "another cluster")
+    on_another_disk = shutil.copytree(folder, folder.with_name("moved"))
+    second.contents_directory("client-1").symlink_to(on_another_disk)
+    refuses(second, second.contents_directory("client-1"), "another cluster")
+    PowerCuts(on_another_disk).note(None)
+    refuses(second, on_another_disk, "another cluster")
+
+
+def test_a_copy_that_is_still_tied_to_its_cluster_is_refused(
+    first: Cluster, second: Cluster, folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refused(why: str, path: Path) -> None:
+        with pytest.raises(LocalError, match=why):
+            open_folder(second, path)
+        assert store_ownership.is_own(first, path)
+
+    copy = shutil.copytree(folder, folder.with_name("copy"))
+    refused("by links", shutil.copytree(copy, folder.with_name("linked"), copy_function=os.link))
+    shutil.rmtree(folder.with_name("linked"))
+    with monkeypatch.context() as full:
+        full.setattr(store_ownership, "assign", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+        refused("cannot be given", copy)
+    for listed in ('{"format": 1, "state": 1, "hosts": [["192.0.2.7", "ann"]]}', "damaged"):
+        (copy / "lock-clients.json").write_text(listed)
+        refused("hold locks", copy)
+    monkeypatch.setattr(journal.JournalFile, "backlog", lambda _: Mock(entries=["one"]))
+    refused("unsent updates", copy)
+
+
+def test_a_cluster_keeps_its_folder_through_all_changes(first: Cluster, folder: Path) -> None:
+    config_updates.add_client(first.directory, "new")
+    config_updates.remove_client(first.directory, "client-2")
+    config_updates.rotate_client(first.directory, "client-1")
+    config_updates.rotate_server(first.directory, 0)
+    config_updates.enable_contents(first.directory)
+    open_folder(cluster.load(first.directory.rename(folder.with_name("moved"))), folder).close()
+
+
+def test_a_released_folder_is_that_of_the_cluster_it_lies_in(first: Cluster, second: Cluster) -> None:
+    own = released(first.contents_directory("client-1"), second.genesis.time_ns + 1)
+    second.contents_directory("client-1").symlink_to(own)
+    for path in (own, second.contents_directory("client-1")):
+        refuses(second, path, "another cluster")
+    os.utime(own / "store", ns=(0, 0))
+    with closing(open_folder(first, own)) as store:
+        assert (store.identity.hex(), store.has(0x10AB)) == (STORE.strip().replace("-", ""), True)
+    assert (own / "cluster.id").read_text() == f"{first.identity.hex()}\n"
+
+
+def test_one_that_lies_elsewhere_is_not_that_of_a_later_cluster(
+    first: Cluster, second: Cluster, tmp_path: Path
+) -> None:
+    old = released(tmp_path / "old", second.genesis.time_ns - 1)
+    refuses(second, old, "older than this cluster")
+    open_folder(first, old).close()
+    refuses(second, old, "another cluster")
+
+
+@pytest.mark.parametrize("link", [os.link, os.symlink])
+def test_links_to_a_released_folder_are_no_copy(first: Cluster, second: Cluster, link: Callable[..., None]) -> None:
+    own = released(first.contents_directory("client-1"), second.genesis.time_ns - 1)
+    refuses(second, shutil.copytree(own, second.contents_directory("client-1"), copy_function=link), "shares its files")
+    open_folder(first, own).close()
+
+
+def test_a_released_folder_may_hold_the_directory_of_its_cluster(first: Cluster, tmp_path: Path) -> None:
+    old = released(tmp_path / "old", first.genesis.time_ns + 1)
+    moved = cluster.load(first.directory.rename(old / "cluster"))
+    open_folder(moved, old).close()
+    assert store_ownership.is_own(moved, old)
+
+
+def test_a_full_disk_does_not_keep_its_cluster_out(first: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(store_ownership, "assign", Mock(side_effect=OSError(errno.ENOSPC, "full")))
+    open_folder(first, released(first.contents_directory("client-1"), 0)).close()
+
+
+@pytest.mark.parametrize("text", [b"", b"\xff" * 32])
+def test_a_damaged_identity_is_mended_by_a_handover(first: Cluster, folder: Path, text: bytes) -> None:
+    (folder / "cluster.id").write_bytes(text)
+    refuses(first, folder, "damaged")
+    handover(folder, first.directory)
+    open_folder(first, folder).close()
+
+
+def test_no_handover_of_what_is_still_tied_to_its_cluster(
+    first: Cluster, second: Cluster, folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refused(why: str, path: Path = folder) -> None:
+        with pytest.raises(LocalError, match=why):
+            handover(path, second.directory)
+        assert store_ownership.is_own(first, folder)
+
+    refused("not a contents folder", tmp_path)
+    with closing(ContentStore(folder)):
+        refused("in use")
+    refused("by links", shutil.copytree(folder, tmp_path / "linked", copy_function=os.link))
+    shutil.rmtree(tmp_path / "linked")
+    second.contents_directory("client-1").symlink_to(folder)
+    refused("is a link to", second.contents_directory("client-1"))
+    (folder / "lock-clients.json").write_text('{"format": 1, "state": 1, "hosts": [["192.0.2.7", "ann"]]}')
+    refused("hold locks")
+    monkeypatch.setattr(journal.JournalFile, "backlog", lambda _: Mock(entries=["one"]))
+    refused("unsent updates")
+    handover(folder, first.directory)

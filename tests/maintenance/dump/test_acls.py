@@ -1,0 +1,48 @@
+"""Dumps keep ACLs."""
+
+import json
+from pathlib import Path
+
+import pytest
+
+from qunfs.maintenance.dump.lines import InvalidLine, parse_line
+from qunfs.objects.ids import ROOT
+from tests.support.acls import ACCESS, DEFAULT, SHARED, encode, getfacl, setfacl, with_entries
+from tests.support.damage import CheckedNamespace
+from tests.support.dumps import dump, grow, load, new_core, tree_of
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+
+STORED = Path(__file__).with_name("dump-protocol-14.jsonl")
+"""A volume /v with the default ACL ``SHARED``, in which the directory d and the file f were created."""
+
+
+async def test_a_dump_with_acls_names_protocol_14_and_loads(bench: CheckedNamespace) -> None:
+    await bench.make(ROOT, b"without")
+    assert b"acl" not in (await dump(bench))[0]
+    await setfacl(bench.service, ROOT, with_entries(32), DEFAULT)
+    await grow(bench, names=3)
+    (data, _), other = await dump(bench), new_core()
+    assert json.loads(data.splitlines()[0])["protocol"] == 14
+    await load(other, data)
+    assert tree_of(other) == tree_of(bench.core)
+
+
+async def test_a_stored_dump_with_a_volume_and_acls_loads(bench: CheckedNamespace) -> None:
+    await load(bench.core, STORED.read_bytes())
+    top = await bench.find(ROOT, b"v")
+    directory, file = await bench.find(top, b"d"), await bench.find(top, b"f")
+    assert (await bench.stat(file)).extension.volume == top
+    assert await getfacl(bench.service, file) == encode("u::rw u:2000:rwx g::r m::r o::")
+    assert await getfacl(bench.service, directory, DEFAULT) == encode(SHARED)
+    assert (await dump(bench))[0].splitlines()[1:-1] == STORED.read_bytes().splitlines()[1:-1]
+
+
+def test_invalid_acls_are_refused() -> None:
+    (line,) = [line for line in map(json.loads, STORED.read_bytes().splitlines()) if line.get("name") == "f"]
+    stored, with_mode = line["acl"], encode(SHARED)[4:].hex()
+    changes = [{"acl": value} for value in (None, 5, "zz", stored[:-2], stored[16:], stored * 9, with_mode)]
+    for change in [*changes, {"default_acl": with_mode}, {"xattrs": [[ACCESS.decode(), ""]]}]:
+        with pytest.raises(InvalidLine):
+            parse_line(json.dumps(line | change).encode())
