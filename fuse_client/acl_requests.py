@@ -21,7 +21,7 @@ from qunfs.fuse_client.attribute_requests import AttributeReader, AttributeWrite
 from qunfs.fuse_client.binding.attributes import in_kernel, permissions_of
 from qunfs.fuse_client.binding.handlers import current, handler
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import fattr3, nfsstat3, sattr3, with_extension
+from qunfs.nfs.types import fattr3, sattr3, with_extension
 from qunfs.objects import acl
 from qunfs.objects.invocation import Refusal
 from qunfs.objects.permissions import in_group
@@ -111,13 +111,9 @@ class AclRequests:
                 await self._writer.change_xattr(self._service.setxattr, who, inode, name, acl.HEADER + entries)
                 return
             except StatusError as error:
-                if error.status is nfsstat3.NFS3ERR_NOTSUPP:
-                    if stored:
-                        log.warning("an ACL was refused: first finish the upgrade with qunfs upgrade --finish")
-                        raise
-                elif file is None or not (self._files.outlives(file, error.status) or file.removed):
+                if file is None or not (self._files.outlives(file, error.status) or file.removed):
                     raise
-        # The object exists only here, or the cluster's protocol has no ACLs and only the mode can change.
+        # The object exists only here.
         known, _ = await self._attributes.get(inode, who)
         if bits is not None:
             kept = _SPECIAL_BITS if who.uid == 0 or in_group(who, known.gid) else _SPECIAL_BITS & ~stat.S_ISGID
