@@ -17,6 +17,7 @@ from typing import Final
 
 from qunfs.protocol.model.limits import is_misdated
 from qunfs.protocol.model.operation import SESSION_BYTES, Code, ObjectView, Operation
+from qunfs.protocol.model.protocol_numbers import protocol_of
 
 KEPT_US: Final = 3600 * 1_000_000
 """Lifetime of an ordinary entry in the duplicate-request cache.
@@ -163,7 +164,8 @@ def _make_room(home: ObjectView, own: bytes, operation: Operation, sessions: int
     size, others = 0, [row for row in _newest_first(home, own[:_CLIENT_END], operation.lasting) if row[0] != own]
     future = len([row for row in others if is_misdated(_stamp_of(row[1]) * 1000, operation.client_time)])
     # Entries from the future never expire, but new sessions may get them too.  So neither kind may fill the cache.
-    if 2 * future > len(others):
+    # An update of a user's type has no protocol that could change its rules, so all releases evict by age alone.
+    if 2 * future > len(others) and protocol_of(operation.version):
         others = others[future:] + others[:future]
     for newer, (key, entry) in enumerate(others, start=1):
         size += max(len(entry), ENTRY_BYTES_MIN)

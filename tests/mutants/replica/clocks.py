@@ -74,6 +74,12 @@ def future_answers_evict_live_ones() -> None:
     duplicate_requests.is_misdated = _never
 
 
+@mutant("but not for users' types", WHERE, f"{OLD}an_update_without_a_protocol_evicts_by_age_as_in_every_release")
+def own_types_evict_future_answers() -> None:
+    """Replicas of two releases keep different answers in a user's object."""
+    duplicate_requests.protocol_of = lambda _: 1
+
+
 @mutant("mtime leaves the future", WHERE, MTIME)
 def mtime_follows_a_future_ctime() -> None:
     """A directory's mtime stays in the future."""

@@ -20,6 +20,7 @@ from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import NO_ARGUMENT, VOID, Call, Code, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import PROTOCOL_END
 from qunfs.protocol.replica import duplicate_requests
 from qunfs.protocol.replica.duplicate_requests import SWEPT_MAX, key_of, outdated_bytes
 from qunfs.protocol.replica.execution import run_update
@@ -54,8 +55,8 @@ class Home:
     def __init__(self):
         self.view = Overlay(MemoryRows(), b"", {})
 
-    def run(self, session, time, client=1, sequence=1, **more):
-        call = ((COUNTER,), ("counter",), INCREMENT.method, DEFAULT_LIMITS.protocol, pack(None), USER)
+    def run(self, session, time, client=1, sequence=1, version=0, **more):
+        call = ((COUNTER,), ("counter",), INCREMENT.method, version or DEFAULT_LIMITS.protocol, pack(None), USER)
         wire = Operation(*call, START + time, COUNTER, session.to_bytes(16), sequence, **more).wire
         method, operation = REGISTRY.find(INCREMENT.method, 1), parse_operation_untrusted(wire)
         run = run_update(method, operation, client, {COUNTER: self.view}, DEFAULT_LIMITS, REGISTRY)
@@ -339,6 +340,15 @@ def test_entries_from_the_future_are_evicted_first():
     assert home.run(0, 0, sequence=2) == 257
     home.run(256, MINUTE)
     assert home.run(0, 0, sequence=2) == 257
+
+
+def test_an_update_without_a_protocol_evicts_by_age_as_in_every_release():
+    home = Home()
+    for session in range(256):
+        home.run(session, 365 * DAY)
+    assert home.run(0, 0, sequence=2) == 257
+    home.run(256, MINUTE, version=PROTOCOL_END)
+    assert home.run(0, 0, sequence=2) == Code.FORGOTTEN
 
 
 def test_a_few_entries_from_the_future_are_kept():
