@@ -40,7 +40,7 @@ _NOT_DETERMINISTIC: Final = (
 class _UpdateInDoubt(OutcomeUnknown, OperationRefused):
     """Raised when an update of a user-defined type may or may not take effect.
 
-    It is also an OperationRefused, because programs written for earlier releases catch that.
+    It is also an OperationRefused, as docs/reference/api.md promises.
     """
 
 

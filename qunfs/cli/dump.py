@@ -129,7 +129,8 @@ def _print_summary(written: "DumpStats", is_stored: bool, advice: str = "; qunfs
         say(f"{counted(written.set_aside, 'object')} in /{ASIDE.decode()}: constantly moved, or orphaned")
     if written.left_out or written.mended:
         done = f"{counted(written.left_out, 'name')} left out, {written.mended} counts and locations corrected"
-        say(f"the namespace has faults: {done}{advice}")
+        cause = "has faults" if written.moment or is_stored else "has faults, or changed during the dump"
+        say(f"the namespace {cause}: {done}{advice}")
 
 
 @contextmanager

@@ -57,12 +57,15 @@ def upgrade(
     from qunfs.admin.health.stop_safety import Action
     from qunfs.admin.upgrade import RollingRestart
     from qunfs.cluster import fork_check, load
+    from qunfs.net.version_negotiation import require_spoken
 
     if restart + wait + finish + as_json > 1:
         raise typer.BadParameter("give only one of --restart, --wait, --finish and --json")
     if (server and not (restart or wait)) or (force and not (restart or finish)):
         raise typer.BadParameter("--server goes with --restart or --wait, and --force with --restart or --finish")
     cluster = fork_check.checked(load(directory))
+    if not (finish and force):
+        require_spoken(cluster.protocol, str(directory))
     for number in server or ():
         cluster.server_directory(number)  # This raises LocalError for an unknown server number.
     with ProgressLine() as line:

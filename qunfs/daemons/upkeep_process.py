@@ -27,6 +27,7 @@ from qunfs.host.task_dump import dump_on_signal
 from qunfs.maintenance.snapshots.schedule import JOB as SNAPSHOT
 from qunfs.maintenance.snapshots.schedule import period_of
 from qunfs.maintenance.upkeep.schedule import JOBS, JobRecord, minute_or
+from qunfs.net.version_negotiation import require_spoken
 from qunfs.protocol.model.errors import LocalError
 from qunfs.server.blocks import priority
 
@@ -113,6 +114,7 @@ def keep(cluster: Cluster, client: str, metrics: str | None, with_replicas: bool
     Raises ProgramTooOld if the cluster's protocol is raised beyond this release, so that systemd starts the new
     release.
     """
+    require_spoken(cluster.protocol, str(cluster.directory))
     ending = {signal.SIGTERM, signal.SIGINT}
     # Children inherit this mask.  The kernel kills them when this process exits.
     signal.pthread_sigmask(signal.SIG_BLOCK, ending)

@@ -51,8 +51,9 @@ def require_spoken(protocol: int, directory: str = "DIR") -> None:
     if protocol < OLDEST:
         raise LocalError(
             f"cluster.toml has protocol {protocol}, and this program is too new for that. If the cluster has been "
-            "upgraded, bring its newest cluster.toml here. Otherwise stop all its servers and clients, and run, with "
-            f"no way back: qunfs upgrade {shlex.quote(directory)} --finish --force"
+            "upgraded, bring its newest cluster.toml here. Otherwise stop it and make a copy, as "
+            "docs/guides/upgrade.md says under 'While the cluster is stopped', and then run: "
+            f"qunfs upgrade {shlex.quote(directory)} --finish --force"
         )
 
 

@@ -143,7 +143,7 @@ def _pack(argument: object) -> bytes:
 class _ArgumentTypeError(TypeError, OperationRefused):
     """Raised for a str in place of bytes.
 
-    It is also an OperationRefused, because programs written for earlier releases catch that.
+    It is also an OperationRefused, so that a program can catch every failed call as a QunfsError.
     """
 
 

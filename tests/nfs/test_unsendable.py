@@ -146,7 +146,7 @@ async def test_credentials(there, bad):
         await service.lookup(bad, ROOT, b"f")
 
 
-async def test_a_str_is_a_type_error_that_older_programs_catch_as_a_refusal(there):
+async def test_a_str_is_a_type_error_and_a_refusal(there):
     service, file = there
     for procedure, *arguments in (
         (service.lookup, ROOT, "f"),

@@ -85,6 +85,8 @@ def test_up_starts_nothing_of_an_older_cluster_and_names_the_command_that_upgrad
         qunfs.start_cluster(cluster.load(c))
     upgrade = last_command(THIS.said("up", c, code=1))
     assert upgrade == ["upgrade", str(c), "--finish", "--force"]
+    for words in (["upkeep", c], ["upgrade", c, "--restart"]):
+        assert last_command(THIS.said(*words, code=1)) == upgrade
     assert not list(c.glob("log/*"))
     up = last_command(THIS.said(*upgrade))
     assert up == ["up", str(c)]

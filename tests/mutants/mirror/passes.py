@@ -12,6 +12,7 @@ from tests.mutants.patching import replace, returns, wrap
 
 PASSES = "docs/internals/mirror.md, a pass"
 LARGE = "docs/internals/mirror.md, large objects"
+RESTLESS = "tests/maintenance/dump/test_restless.py::test_"
 HOLDS = "docs/internals/mirror.md, holds"
 FILE = "docs/internals/mirror.md, the file"
 TESTS = "tests/maintenance/mirror/test_incremental_copy.py::test_"
@@ -185,7 +186,7 @@ def logs_may_go_back() -> None:
 @mutant(
     "without a moment, names are followed to their objects",
     HOLDS,
-    "tests/maintenance/dump/test_restless.py::test_a_name_that_is_saved_in_each_pass_is_there",
+    f"{RESTLESS}a_name_that_is_saved_in_each_pass_is_there",
 )
 def names_are_not_followed() -> None:
     """A file that is saved again and again is missing from a dump."""
@@ -194,3 +195,24 @@ def names_are_not_followed() -> None:
         return []
 
     replace(Mirror._follow_names, follow_nothing)
+
+
+@mutant(
+    "a directory is read again if its object is gone",
+    HOLDS,
+    f"{RESTLESS}a_name_that_is_saved_in_each_pass_is_there",
+)
+def names_are_followed_once() -> None:
+    """A file that is saved again while the mirror follows its name is missing from a dump."""
+    namespace._FOLLOW_ROUNDS_MAX = 1
+
+
+@mutant("names that are too new are no fault", HOLDS, f"{RESTLESS}a_file_that_flees_into_ever_new_directories_is_there")
+def unfollowed_names_are_faults() -> None:
+    """A dump of a sound namespace reports names as left out."""
+
+    async def keeping_none(real, *given) -> list:
+        await real(*given)
+        return []
+
+    wrap(Mirror._follow_names, keeping_none)
