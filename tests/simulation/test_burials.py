@@ -30,10 +30,6 @@ def test_a_query_asks_by_name_however_many_rounds_it_has_taken() -> None:
     clean([Plan(21438, 1, mode="liveness", workload="burials")])
 
 
-def test_a_dropped_request_beside_a_stopped_server_does_not_pass_for_a_slow_link() -> None:
-    assert clean([burials_plan(1045)]).total["burials"]
-
-
 @pytest.mark.long
 def test_many_seeds_walk_every_path() -> None:
     plans = [burials_plan(seed) for seed in range(1000, 1060)]

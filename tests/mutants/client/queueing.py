@@ -234,7 +234,7 @@ def waiters_join_without_end() -> None:
 @mutant(
     "turns on some objects do not restart the count",
     QUEUE,
-    f"{CROWD}::test_a_joint_update_gets_through_if_only_one_of_its_objects_has_turns",
+    f"{CROWD}::test_turns_restart_the_count_of_waits_only_for_a_single_object",
 )
 def any_turn_restarts_the_count() -> None:
     """A rival starves a joint update through the object that has no turns."""

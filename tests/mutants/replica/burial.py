@@ -255,7 +255,7 @@ def buried_without_closing() -> None:
 @mutant(
     "a reaper pings overdue peers",
     "docs/internals/protocol.md, slow servers and links",
-    "tests/simulation/test_burials.py::test_a_dropped_request_beside_a_stopped_server_does_not_pass_for_a_slow_link",
+    "tests/protocol/replica/test_reaping.py::test_a_dropped_request_beside_a_stopped_server_does_not_pass_for_a_slow_link",
 )
 def reapers_never_ping() -> None:
     """Each dropped request stops the reaping for half a minute."""

@@ -22,7 +22,7 @@ def waits_in_turns_count() -> None:
     returns(_Call.met_turns, False)
 
 
-@mutant("each object has its own tickets", QUEUE, f"{CROWD}an_update_of_two_busy_objects_is_not_passed_for_ever[0]")
+@mutant("each object has its own tickets", QUEUE, f"{CROWD}an_update_of_two_busy_objects_is_not_passed_for_ever")
 def one_ticket_for_all_objects() -> None:
     """A rename between two busy directories starves."""
     returns(ContentionQueue._first_on_each, [])

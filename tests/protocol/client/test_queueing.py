@@ -316,6 +316,18 @@ def test_races_before_a_repair_at_the_front_are_not_counted_twice():
 
 
 @pytest.mark.pure
+@pytest.mark.parametrize(("objects", "waits"), [((FOUGHT_FOR,), 0), ((FOUGHT_FOR, FOUGHT_FOR + 1), 1)])
+def test_turns_restart_the_count_of_waits_only_for_a_single_object(objects, waits):
+    """Turns may cover only one of several objects.  The waits must then add up, until turns are asked for on all."""
+    site = Crowd().add(1)
+    site.run(0.1)
+    place = Place(site.workers[0].client._context, FOUGHT_FOR)
+    next(place.wait(objects))
+    assert place.is_needed(Mock(ticket=int, turn=lambda: 0.5))
+    assert place._waits == waits
+
+
+@pytest.mark.pure
 def test_an_operation_that_got_no_place_tries_the_queue_again_after_two_races():
     site = Crowd().add(1)
     site.run(0.1)

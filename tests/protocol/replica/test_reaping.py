@@ -249,6 +249,16 @@ def test_a_query_of_a_buried_file_gets_the_answer_for_a_removed_one(yard) -> Non
     assert [reply.status for reply in after] == [reply.status for reply in before] == [STALE, OK]
 
 
+def test_a_dropped_request_beside_a_stopped_server_does_not_pass_for_a_slow_link(yard) -> None:
+    yard.remove(ALL)
+    yard.replicas[0].hurry()
+    yard.down = {4, 5}
+    yard.spread(0, yard.tick(0))
+    yard.down = {5}
+    yard.run(0, 10.0)
+    assert yard.replicas[0].status()["burial_passes"] == 1
+
+
 def test_one_tombstone_and_one_silent_server_hold_nobody_up(yard) -> None:
     buried_at_one(yard)
     yard.down = {0}
