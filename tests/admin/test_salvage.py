@@ -39,7 +39,7 @@ from tests.support.records import history_of, method_at
 
 pytestmark = pytest.mark.full
 GENESIS = genesis_rows(0, 0, 0o777, START_NS)
-WITH_VOLUME = Path(__file__).parents[1] / "dump/dump-protocol-14.jsonl"
+WITH_VOLUME = Path(__file__).parents[1] / "maintenance/dump/dump-protocol-14.jsonl"
 """A dump with a volume and ACLs."""
 
 

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.full
 ENDING = """
 import contextlib
 import sys
-from qunfs import garbage_collection
+from qunfs.base import garbage_collection
 
 class Cache:
     def __init__(self):

@@ -13,7 +13,8 @@ from qunfs.host import processes
 FAKE_REPLICA = """
     import os, signal, socket, sys
     from pathlib import Path
-    from qunfs import cluster, processes
+    from qunfs import cluster
+    from qunfs.host import processes
 
     directory, server = Path(sys.argv[1]), int(sys.argv[3])
     kind = os.environ.get("FAKE_REPLICA_KIND") or sys.argv[4]

@@ -17,7 +17,8 @@ pytestmark = pytest.mark.long
 STUMBLES = """
     import sys
     from pathlib import Path
-    from qunfs import cluster, processes
+    from qunfs import cluster
+    from qunfs.host import processes
     from qunfs.protocol.model.messages import Type
     from qunfs.protocol.replica.state_machine import Replica
     from qunfs.server import service

@@ -21,7 +21,8 @@ pytestmark = pytest.mark.full
 
 UNANNOUNCED = """
 import sys
-from qunfs import cluster, processes
+from qunfs import cluster
+from qunfs.host import processes
 from qunfs.protocol.replica.state_machine import Replica
 from qunfs.server import service
 
