@@ -270,14 +270,13 @@ def test_removed_by_a_rename_over_it_while_open(m, mount):
     assert len(mount.content_files()) == 1
 
 
-def test_files_of_removed_objects_serve_new_ones_unless_they_are_open(m, mount):
+def test_files_of_removed_objects_go_and_open_ones_stay_usable(m, mount):
     (m / "open").write_bytes(b"still here")
     (m / "closed").write_bytes(b"secret" * 1000)
     with (m / "open").open("r+b", buffering=0) as file:
         os.unlink(m / "open")
         os.unlink(m / "closed")
-        eventually(lambda: os.listdir(mount.contents / "spare") == ["0"])  # when the kernel has forgotten it
-        assert (mount.contents / "spare/0").stat().st_size == 0
+        eventually(lambda: os.listdir(mount.contents / "spare") == [])  # when the kernel has forgotten it
         for name in ("a", "b"):
             with (m / name).open("wb", buffering=0) as new:
                 new.truncate(20)

@@ -8,7 +8,6 @@
     FOLDER/outdated.json   in a copy, the files that have changed elsewhere: see outdated_contents.py
     FOLDER/unsaved         replicated files with writes only in memory: see write_errors.py
     FOLDER/data/XX/ID      the data of object ID (16 hexadecimal digits); XX is its last two digits
-    FOLDER/spare/N         an emptied content file that awaits reuse; N is 0, 1, 2 ...
     FOLDER/spare/removed-N the data of a removed object that the kernel may still read, or that is not yet freed
 
 A content file and its attributes (the *attribute object* on the replicas) are on different disks, so they can disagree
@@ -23,10 +22,8 @@ after a crash.  :func:`compare` decides which is right, using three pieces of me
   at the last sync or truncation.  A power cut cannot explain a shorter file, and an older ctime on the replicas means
   that they have lost updates.
 
-Content files of removed objects are emptied and kept as *spares* for new objects. ext4 does not reuse an inode that was
-freed in the last few seconds, and with high file turnover, skipping those inodes costs more than all the rest of a
-creation.  A file is emptied before it becomes a spare and checked again before it is reused, so that no crash can
-expose one object's bytes in another.
+A content file never serves a second object.  btrfs can save a file's new name without the truncation before it, so a
+power cut would expose one object's bytes in another.
 """
 
 import contextlib
@@ -68,13 +65,9 @@ _READ_FLAGS: Final = os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW
 
 _STAMP_NAME: Final = "user.sync"
 _STAMP: Final = struct.Struct(">QQq")
-"""Layout of the sync stamp xattr: the object id (a reused file keeps its old stamp), then the :class:`SyncStamp`."""
+"""Layout of the sync stamp xattr: the object id, then the :class:`SyncStamp`.
 
-SPARES_MAX: Final = 1024
-"""Maximum number of emptied content files kept for reuse (spares).  Each takes an inode but no blocks.
-
-Alternating creations and removals need a few hundred at most.  After the removal of a whole tree, any more would never
-be used.
+Earlier releases reused content files, so a stamp may be that of another object.
 """
 
 _TIMESTAMP_SLACK_NS: Final = 10_000_000
@@ -117,9 +110,7 @@ class ContentStore:
             self.folder: Final = folder
             self._data = os.fspath(self.pinned / "data")
             self._spare = os.fspath(self.pinned / "spare")
-            self._spares = self._count_spares()
-            self._spares_lock = threading.Lock()
-            """Lock for the set of emptied files kept for reuse, which the background freeing thread also adds to."""
+            self._delete_leftovers()
             self._aside: dict[int, str] = {}
             self._numbers = count()
             self.freeing: Final = BackgroundFreer()
@@ -234,32 +225,21 @@ class ContentStore:
         except OSError:
             return None
 
-    def create(self, obj: int, *, is_new: bool = False) -> int:
-        """Open an object's content file, creating it if necessary.  ``is_new`` promises that it does not exist."""
+    def create(self, obj: int) -> int:
+        """Open an object's content file, creating it if necessary."""
         path = self._path(obj)
         self.syncing.changed(path.rpartition("/")[0])
-        try:
-            return self.freeing.with_room(self._create, path, is_new)
-        except OSError as error:
-            if error.errno not in NO_ROOM or not self._spares:
-                raise
-            self._drop_spares()  # The disk may be out of inodes, and each file kept for reuse holds one.
-            return self._create(path, is_new)
+        return self.freeing.with_room(self._create, path)
 
-    def _create(self, path: str, is_new: bool) -> int:
+    def _create(self, path: str) -> int:
         with self.as_owner:
             try:
-                return self._create_in_folder(path, is_new)
+                return os.open(path, _OPEN_FLAGS | os.O_CREAT, _PLAIN_MODE)
             except FileNotFoundError:
                 with contextlib.suppress(FileExistsError):
                     os.mkdir(os.path.dirname(path), mode=0o700)
                 self.syncing.changed(self._data)
-                return self._create_in_folder(path, is_new)
-
-    def _create_in_folder(self, path: str, is_new: bool) -> int:
-        with self._spares_lock:
-            fd = self._reuse(path) if self._spares and (is_new or not os.access(path, os.F_OK)) else None
-        return os.open(path, _OPEN_FLAGS | os.O_CREAT, _PLAIN_MODE) if fd is None else fd
+                return os.open(path, _OPEN_FLAGS | os.O_CREAT, _PLAIN_MODE)
 
     async def sync(self, obj: int) -> None:
         """Sync the content file of an object that is not open, and record the synced size in its stamp xattr."""
@@ -283,10 +263,10 @@ class ContentStore:
                 self._aside[obj] = aside
 
     def discard(self, obj: int) -> None:
-        """Delete an object's contents.  No descriptor may be open, since the file may be reused for another object."""
+        """Delete an object's contents, and leave the unlinking to the freeing thread."""
         self.set_aside(obj)
         if obj in self._aside:
-            self.freeing.later(self._free, self._aside.pop(obj))
+            self.freeing.later(_unlink, self._aside.pop(obj))
         else:
             self.detach(obj)
 
@@ -299,66 +279,11 @@ class ContentStore:
                 afterwards.callback(self.freeing.later, os.close, os.open(path, os.O_PATH | os.O_CLOEXEC))
             _unlink(path)
 
-    # --- spare files ------------------------------------------------------------------------------------------------
-
-    def _count_spares(self) -> int:
-        """Count the spare files left by an earlier mount, and delete everything else in ``spare/``.
-
-        Only files numbered consecutively from 0, up to SPARES_MAX, are kept.
-        """
-        found = set(os.listdir(self._spare))
-        spares = 0
-        while spares < SPARES_MAX and str(spares) in found:
-            spares += 1
-        for name in found.difference(map(str, range(spares))):
-            with contextlib.suppress(OSError):  # A leftover file is ignored, and a later spare may replace it.
+    def _delete_leftovers(self) -> None:
+        """Delete the files that an earlier mount has left in ``spare/``."""
+        for name in os.listdir(self._spare):
+            with contextlib.suppress(OSError):  # It is ignored, and a removed file may replace it.
                 os.unlink(f"{self._spare}/{name}")
-        return spares
-
-    def _drop_spares(self) -> None:
-        with self._spares_lock:
-            while self._spares:
-                self._spares -= 1
-                _unlink(f"{self._spare}/{self._spares}")
-
-    def _free(self, path: str) -> None:
-        if self._spares >= SPARES_MAX or not self._retire(path):
-            _unlink(path)
-
-    def _retire(self, path: str) -> bool:
-        """Empty a content file and keep it in ``spare/`` for reuse.  Return whether that succeeded."""
-        fd = None
-        try:
-            fd = os.open(path, _OPEN_FLAGS)
-            status = os.fstat(fd)
-            if not _is_plain(status):
-                return False
-            if status.st_size or status.st_blocks:  # An empty file may still have preallocated blocks.
-                os.ftruncate(fd, 0)
-            with self._spares_lock:
-                os.rename(path, f"{self._spare}/{self._spares}")
-                self._spares += 1
-        except OSError:  # The file is gone, or descriptors or space have run out.  Unlinking it may still work.
-            return False
-        finally:
-            if fd is not None:
-                os.close(fd)
-        return True
-
-    def _reuse(self, path: str) -> int | None:
-        """Rename the last spare file to the unused ``path``.  Return its descriptor, or None if it is unusable."""
-        spare = f"{self._spare}/{self._spares - 1}"
-        fd = _open_empty(spare)
-        if fd is not None:
-            try:
-                os.rename(spare, path)
-            except OSError as error:
-                os.close(fd)
-                if error.errno == errno.ENOENT:  # The target directory is missing, so the caller must create it.
-                    raise
-                fd = None
-        self._spares -= 1
-        return fd
 
     def statvfs(self) -> os.statvfs_result:
         """Return the capacity and free space of the file system that holds the folder."""
@@ -384,27 +309,8 @@ def _rights_to_create(folder: Path) -> contextlib.AbstractContextManager[None]:
     return OwnerRights(folder)
 
 
-def _is_plain(status: os.stat_result) -> bool:
-    """Return whether a file is a regular file with one link and neither crash-recovery mode bit (dirty, truncation)."""
-    return status.st_mode == stat.S_IFREG | _PLAIN_MODE and status.st_nlink == 1
 
 
-def _open_empty(spare: str) -> int | None:
-    """Open a spare file and return its descriptor, or None if it is unusable.
-
-    A spare that is not empty and unmarked is deleted instead of truncated. ext4 treats a truncation followed by writes
-    as the replacement of a file, and flushes that file to disk on close.
-    """
-    try:
-        fd = os.open(spare, _OPEN_FLAGS)
-        status = os.fstat(fd)
-        if status.st_size == 0 and _is_plain(status):
-            return fd
-        os.close(fd)
-        os.unlink(spare)
-    except OSError:  # The spare is gone, or descriptors have run out and creating a file will fail too.
-        pass
-    return None
 
 
 def _unlink(path: str) -> None:

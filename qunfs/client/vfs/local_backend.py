@@ -248,7 +248,7 @@ class LocalContents(ContentsBackend):
         if file.local.reads_only or (file.local.fd is None and not file.local.loaded):
             self._open_to_change(file, kept)
         if file.local.fd is None:
-            file.local.fd = self._store.create(file.object, is_new=file.local.is_new)
+            file.local.fd = self._store.create(file.object)
             file.local.is_new = False
             if file.removed:
                 self._files.detach(file.object)

@@ -1,4 +1,4 @@
-"""The contents folder: files of removed objects serve others, and never show what was in them."""
+"""The contents folder: each object has a file of its own, which goes with it."""
 
 import errno
 import os
@@ -82,69 +82,27 @@ def test_creation_takes_what_is_there(store, folder):
     fd = store.create(NEW)
     assert os.read(fd, 10) == b"kept"
     os.close(fd)
-    assert spares(folder) == ["0"]
-
-
-def test_a_discarded_file_serves_another_object_and_shows_no_old_bytes(store, folder):
-    inode = write(store, OLD, b"secret" * 10_000)
-    store.discard(OLD)
-    assert store.open(OLD) is None
-    assert spares(folder) == ["0"]
-    kept = (folder / "spare/0").stat()
-    assert (kept.st_ino, kept.st_size, kept.st_blocks) == (inode, 0, 0), "its room is free at once"
-    fd = store.create(NEW)
-    assert (os.fstat(fd).st_ino, os.fstat(fd).st_size) == (inode, 0)
-    assert not is_marked(os.fstat(fd))
-    os.pwrite(fd, b"x", 100)
-    os.close(fd)
-    assert path_of(folder, NEW).read_bytes() == bytes(100) + b"x"
     assert spares(folder) == []
 
 
-def test_spares_outlive_the_mount_and_an_older_folder_has_none(folder):
-    store = ContentStore(folder)
-    inodes = {write(store, obj, b"x") for obj in range(5)}
-    for obj in range(5):
-        store.discard(obj)
-    store.close()
-    again = ContentStore(folder)
-    assert {write(again, obj, b"y") for obj in range(10, 15)} == inodes
-    again.discard(10)
-    os.unlink(folder / "spare/0")
-    os.rmdir(folder / "spare")
-    again.close()
-    older = ContentStore(folder)
+def test_a_discarded_file_never_serves_another_object(store, folder):
+    write(store, OLD, b"secret" * 10_000)
+    with path_of(folder, OLD).open("rb") as old:
+        store.discard(OLD)
+        assert store.open(OLD) is None
+        write(store, NEW, b"new")
+        assert os.fstat(old.fileno()).st_nlink == 0
+    assert path_of(folder, NEW).read_bytes() == b"new"
     assert spares(folder) == []
-    assert path_of(folder, 14).read_bytes() == b"y"
-    older.close()
 
 
-def test_there_is_a_bound(folder, monkeypatch):
-    monkeypatch.setattr(contents, "SPARES_MAX", 3)
-    store = ContentStore(folder)
-    for obj in range(5):
-        write(store, obj, b"x")
-    for obj in range(5):
-        store.discard(obj)
-        assert store.open(obj) is None
-    assert spares(folder) == ["0", "1", "2"]
-    store.close()
-    monkeypatch.setattr(contents, "SPARES_MAX", 2)
-    store = ContentStore(folder)
-    assert spares(folder) == ["0", "1"]
-    store.close()
-
-
-def test_what_is_no_spare_is_removed_at_the_start(folder):
-    store = ContentStore(folder)
-    write(store, OLD, b"x")
-    store.discard(OLD)
-    store.close()
-    for name in ("2", "00", "notes"):
+def test_what_an_earlier_mount_has_set_aside_is_removed_at_the_start(folder):
+    ContentStore(folder).close()
+    for name in ("0", "removed-3", "notes"):
         (folder / "spare" / name).write_text("stray")
     (folder / "spare/folder").mkdir()
     again = ContentStore(folder)
-    assert spares(folder) == ["0", "folder"]
+    assert spares(folder) == ["folder"]
     again.close()
 
 
@@ -159,36 +117,6 @@ def test_a_file_that_is_open_stays_what_it_is(store, folder):
     os.close(fd)
 
 
-@pytest.mark.parametrize("spoil", ["bytes", "mark", "second name", "link", "gone", "folder"])
-def test_a_spare_that_is_not_as_it_must_be_is_not_used(store, folder, tmp_path, spoil):
-    inode = write(store, OLD, b"old")
-    store.discard(OLD)
-    spare, elsewhere = folder / "spare/0", tmp_path / "elsewhere"
-    elsewhere.write_bytes(b"" if spoil == "link" else b"theirs")
-    match spoil:
-        case "bytes":
-            spare.write_bytes(b"stray")
-        case "mark":
-            spare.chmod(0o1600)
-        case "second name":
-            os.link(spare, tmp_path / "name")
-        case _:
-            spare.unlink()
-    if spoil == "link":
-        spare.symlink_to(elsewhere)
-    elif spoil == "folder":
-        spare.mkdir()
-    fd = store.create(NEW)
-    status = os.fstat(fd)
-    assert (status.st_size, status.st_nlink, stat.S_IMODE(status.st_mode)) == (0, 1, 0o600)
-    if spoil == "second name":
-        assert status.st_ino != inode
-    os.write(fd, b"new")
-    os.close(fd)
-    assert path_of(folder, NEW).read_bytes() == b"new"
-    assert elsewhere.read_bytes() == (b"" if spoil == "link" else b"theirs")
-    store.discard(NEW)
-    assert store.open(NEW) is None
 
 
 @pytest.mark.parametrize("spoil", ["mark", "second name"])
@@ -204,61 +132,14 @@ def test_a_file_that_is_not_like_others_is_unlinked(store, folder, tmp_path, spo
     assert spoil == "mark" or (tmp_path / "backup").read_bytes() == b"of a backup too"
 
 
-class Crash(BaseException):
-    """The process ends before this call."""
 
 
-CALLS = ("open", "fstat", "ftruncate", "rename", "close", "access", "mkdir", "unlink")
 
 
-def crash_before(monkeypatch, number):
-    """The process ends before its system call of this number; the list is of those that were made."""
-    made = []
-
-    def counting(name, call):
-        def counted(*arguments, **options):
-            if len(made) >= number:
-                raise Crash
-            made.append(name)
-            return call(*arguments, **options)
-
-        return counted
-
-    for name in CALLS:
-        monkeypatch.setattr(contents.os, name, counting(name, getattr(os, name)))
-    return made
 
 
-@pytest.mark.parametrize("number", range(17))
-def test_a_crash_while_a_file_changes_hands(folder, monkeypatch, number):
-    """Whatever is under an object's name afterwards: its own bytes, or none."""
-    store = ContentStore(folder)
-    write(store, OLD, b"old")
-    with monkeypatch.context() as patches:
-        made = crash_before(patches, number)
-        try:
-            store.discard(OLD)
-            fd = store.create(NEW)
-            ended = True
-        except Crash:
-            ended = False
-    if ended:
-        assert made == ["rename", "open", "fstat", "ftruncate", "rename", "close", *CREATION]
-        os.close(fd)
-    store._descriptors.close()  # as the end of the process does
-    again = ContentStore(folder)
-    assert not path_of(folder, NEW).exists() or path_of(folder, NEW).read_bytes() == b""
-    assert not path_of(folder, OLD).exists() or path_of(folder, OLD).read_bytes() in (b"old", b"")
-    assert all((folder / "spare" / name).stat().st_size == 0 for name in spares(folder))
-    write(again, NEW, b"new")
-    again.discard(OLD)
-    assert path_of(folder, NEW).read_bytes() == b"new"
-    assert again.open(OLD) is None
-    again.close()
 
 
-CREATION = ["access", "open", "fstat", "rename", "close", "mkdir", "access", "open", "fstat", "rename"]
-"""The first in a folder: it is found missing."""
 
 
 def failing(code):
@@ -269,11 +150,10 @@ def failing(code):
 
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EXDEV, errno.EIO, errno.EDQUOT])
-@pytest.mark.parametrize("name", ["rename", "ftruncate"])
-def test_a_file_that_cannot_be_kept_is_removed(store, folder, monkeypatch, name, code):
+def test_a_file_that_cannot_be_set_aside_is_removed(store, folder, monkeypatch, code):
     write(store, OLD, b"old")
     with monkeypatch.context() as patches:
-        patches.setattr(contents.os, name, failing(code))
+        patches.setattr(contents.os, "rename", failing(code))
         store.discard(OLD)
     assert store.open(OLD) is None
     assert spares(folder) == []
@@ -291,17 +171,6 @@ def test_without_descriptors_files_can_still_be_removed(store, monkeypatch):
     assert store.open(OLD) is None
 
 
-def test_a_spare_that_cannot_be_moved_is_passed_over(store, folder, monkeypatch):
-    write(store, OLD, b"old")
-    store.discard(OLD)
-    with monkeypatch.context() as patches:
-        patches.setattr(contents.os, "rename", failing(errno.ENOSPC))
-        write(store, NEW, b"new")
-    assert path_of(folder, NEW).read_bytes() == b"new"
-    inode = write(store, OLD, b"old again")
-    store.discard(OLD)
-    assert spares(folder) == ["0"]
-    assert (folder / "spare/0").stat().st_ino == inode, "it took the other's place"
 
 
 def test_a_quota_that_ends_in_the_middle_of_a_write_leaves_the_size_alone(store, monkeypatch):
