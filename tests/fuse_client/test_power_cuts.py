@@ -1,4 +1,4 @@
-"""Real mounts with their contents on an ext4 in a file.  A copy of that file is the disk after a power cut."""
+"""Real mounts with their contents on a file system in a file.  A copy of that file is the disk after a power cut."""
 
 import contextlib
 import os
@@ -6,6 +6,7 @@ import subprocess
 
 import pytest
 
+from tests.support.disks import FILE_SYSTEMS, format_image
 from tests.support.programs import qunfs, said, skip_without_fuse
 from tests.support.write_back_cluster import fsync, running_site
 
@@ -17,16 +18,15 @@ SYNCED = b"0123456789" * 30_000
 class Disk:
     """Its journal is committed only on demand, so that it stands still while it is copied."""
 
-    def __init__(self, base, size="64M"):
+    def __init__(self, base, kind="ext4", size="320M"):
+        self._options = FILE_SYSTEMS[kind].options
         self.path, self._image, self._copy = base / "disk", base / "disk.img", base / "cut.img"
         self.path.mkdir()
-        subprocess.run(["truncate", "-s", size, self._image], check=True)
-        options = ["-q", "-T", "default", "-E", "lazy_itable_init=0,lazy_journal_init=0"]
-        subprocess.run(["mkfs.ext4", *options, self._image], check=True)
+        format_image(self._image, kind, size)
         self._mount()
 
     def _mount(self):
-        subprocess.run(["mount", "-o", "loop,commit=600", self._image, self.path], check=True)
+        subprocess.run(["mount", "-o", self._options, self._image, self.path], check=True)
 
     def sync(self):
         subprocess.run(["sync", "-f", self.path], check=True)
@@ -81,13 +81,13 @@ def check(here):
 
 @pytest.fixture(scope="module")
 def site():
-    with running_site(clients=3) as made:
+    with running_site(clients=10) as made:
         yield made
 
 
 @contextlib.contextmanager
-def mounted(site, base, options, lingers=False):
-    with contextlib.closing(Disk(base)) as disk:
+def mounted(site, base, options, lingers=False, kind="ext4"):
+    with contextlib.closing(Disk(base, kind)) as disk:
         mount = site.mount(options, lingers, contents=disk.path / "contents")
         try:
             yield disk, mount
@@ -95,9 +95,10 @@ def mounted(site, base, options, lingers=False):
             mount.kill()
 
 
+@pytest.mark.parametrize("kind", FILE_SYSTEMS)
 @pytest.mark.parametrize("options", ["", "writeback"])
-def test_with_replicas_elsewhere(site, tmp_path, options):
-    with mounted(site, tmp_path, options) as (disk, mount):
+def test_with_replicas_elsewhere(site, tmp_path, options, kind):
+    with mounted(site, tmp_path, options, kind=kind) as (disk, mount):
         here = mount.delegated()
         work(here)
         fsync(here)
@@ -106,6 +107,29 @@ def test_with_replicas_elsewhere(site, tmp_path, options):
         mount.start()
         check(here)
         assert "has lost power" in mount.log.read_text()
+        mount.umount()
+
+
+@pytest.mark.parametrize("kind", FILE_SYSTEMS)
+def test_new_files_have_their_own_bytes_or_fewer_and_none_of_removed_ones(site, tmp_path, kind):
+    written = {f"new-{number}": b"new %02d\n" % number * 1000 for number in range(30)}
+    with mounted(site, tmp_path, "", kind=kind) as (disk, mount):
+        here = mount.delegated()
+        for number in range(20):
+            (here / f"old-{number}").write_bytes(b"secret\n" * 1000)
+        fsync(here)
+        disk.sync()
+        for number in range(20):
+            (here / f"old-{number}").unlink()
+        os.statvfs(here)  # This waits until their contents are freed.
+        for name, data in written.items():
+            (here / name).write_bytes(data)
+        fsync(here / "new-29")
+        with disk.cut():
+            mount.kill()
+        mount.start()
+        assert [name for name, data in written.items() if not data.startswith((here / name).read_bytes())] == []
+        assert (here / "new-29").read_bytes() == written["new-29"]
         mount.umount()
 
 
@@ -135,7 +159,7 @@ def test_with_replicas_on_the_same_disk(tmp_path):
     here = tmp_path / "m"
     here.mkdir()
     with contextlib.ExitStack() as endings:
-        disk = endings.enter_context(contextlib.closing(Disk(tmp_path, "1G")))
+        disk = endings.enter_context(contextlib.closing(Disk(tmp_path, size="1G")))
         cluster = disk.path / "c"
         said("init", cluster, "-b", "0")
         endings.callback(qunfs, "down", cluster)

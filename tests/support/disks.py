@@ -1,12 +1,38 @@
 """Small disks, and how to fill them."""
 
 import os
+import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
+
+
+class FileSystem(NamedTuple):
+    formatting: tuple[str, ...]
+    options: str
+    """Mount options with which it saves its metadata only on demand, as far as it has such."""
+
+
+FILE_SYSTEMS = {
+    "ext4": FileSystem(("-T", "default", "-E", "lazy_itable_init=0,lazy_journal_init=0"), "loop,commit=600"),
+    "xfs": FileSystem((), "loop"),
+    "btrfs": FileSystem((), "loop,commit=300"),
+}
+"""Those that a contents folder is tested on."""
+
+
+def format_image(image: Path, kind: str, size: str = "320M") -> None:
+    """Make a sparse file with a file system, or skip the test if this machine lacks it.  XFS needs 300 MB."""
+    if shutil.which("modprobe"):
+        subprocess.run(["modprobe", "-q", kind], check=False)
+    if not shutil.which(f"mkfs.{kind}") or kind not in Path("/proc/filesystems").read_text().split():
+        pytest.skip(f"needs mkfs.{kind}, and a kernel with {kind}")
+    subprocess.run(["truncate", "-s", size, image], check=True)
+    subprocess.run([f"mkfs.{kind}", "-q", *FILE_SYSTEMS[kind].formatting, image], check=True)
 
 
 @contextmanager

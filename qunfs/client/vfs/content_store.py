@@ -33,7 +33,6 @@ import logging
 import os
 import stat
 import struct
-import threading
 import uuid
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
@@ -46,7 +45,7 @@ import trio
 
 from qunfs.base.paths import OwnerRights, chown_remedy, pinned
 from qunfs.client.driver.wall_clock import WALL
-from qunfs.client.vfs.background_free import NO_ROOM, BackgroundFreer
+from qunfs.client.vfs.background_free import BackgroundFreer
 from qunfs.client.vfs.outdated_contents import OutdatedContents
 from qunfs.client.vfs.power_cuts import PowerCuts, SyncTracker, forget_appends, true_size
 from qunfs.nfs.service import MetadataService
@@ -307,10 +306,6 @@ def _rights_to_create(folder: Path) -> contextlib.AbstractContextManager[None]:
                 _log.warning("%s belongs to root; %s", path.resolve(), chown_remedy(folder, uid))
                 return contextlib.nullcontext()
     return OwnerRights(folder)
-
-
-
-
 
 
 def _unlink(path: str) -> None:

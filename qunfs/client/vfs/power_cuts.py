@@ -12,6 +12,7 @@ unsynced tail, and the position of a nonzero byte in it.
 
 import contextlib
 import ctypes
+import fcntl
 import json
 import logging
 import os
@@ -55,6 +56,10 @@ byte relative to that start.
 _OBJECT_MASK: Final = 0xFFFFFFFF
 _BLOCK: Final = 4096
 
+_BTRFS_IOC_FS_INFO: Final = 0x8400941F
+_BTRFS_FS_INFO: Final = struct.Struct("16x16s992x")
+"""The reply to that ioctl, of which only the file system's UUID is read."""
+
 CHECKPOINT_S: Final = 30.0
 """Seconds between full syncs.  The kernel would write the data about as soon, but a sync proves that it has."""
 _ONE_BY_ONE_MAX: Final = 32
@@ -79,7 +84,7 @@ class PowerCutSpan(NamedTuple):
     until: int
     """Time at which the folder was opened again after the power cut."""
     saved: int
-    """Time of the last creation or removal of a content file that reached the disk, which saves those in order."""
+    """Time up to which all creations and removals of content files have reached the disk."""
 
     def ended(self) -> "PowerCutSpan":
         """Return the span with an open end set to now, unless the clock is still behind after the restart."""
@@ -106,16 +111,39 @@ def boot_id() -> str:
 def _cache_id(folder: Path) -> str:
     """Return a UUID that changes whenever the kernel may have lost the folder's unsynced writes.
 
-    A disk can lose power while its machine keeps running.  It is then remounted, and ext4, XFS and F2FS create a new
-    directory in /sys/fs.  Unlike a mount id, that directory's inode number is the same in every container.
+    A disk can lose power while its machine keeps running.  It is then remounted, and ext4, XFS, F2FS and btrfs create a
+    new directory in /sys/fs.  Unlike a mount id, that directory's inode number is the same in every container.
     """
-    mounted: list[int] = []
+    paths: list[Path] = []
+    if btrfs := _btrfs_id(folder):
+        paths = [Path("/sys/fs/btrfs", btrfs)]
     with suppress(OSError):
         device = folder.stat().st_dev
         name = Path(f"/sys/dev/block/{os.major(device)}:{os.minor(device)}").readlink().name
-        paths = [Path("/sys/fs", kind, name) for kind in ("ext4", "xfs", "f2fs")]
+        paths += [Path("/sys/fs", kind, name) for kind in ("ext4", "xfs", "f2fs")]
+    mounted: list[int] = []
+    with suppress(OSError):
         mounted = [path.stat().st_ino for path in paths if path.exists()]
     return str(uuid.uuid5(uuid.NAMESPACE_OID, f"{boot_id()} {mounted}"))
+
+
+def _btrfs_id(folder: Path) -> str | None:
+    """Return the UUID of the btrfs that holds a folder, or None if it lies on another file system."""
+    fd = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        (identity,) = _BTRFS_FS_INFO.unpack(fcntl.ioctl(fd, _BTRFS_IOC_FS_INFO, bytes(_BTRFS_FS_INFO.size)))
+    except OSError:
+        return None
+    finally:
+        os.close(fd)
+    return str(uuid.UUID(bytes=identity))
+
+
+def _saved_until(folder: Path, since: int) -> int:
+    """Return the time up to which creations and removals have survived a power cut, given that of the last sync."""
+    if _btrfs_id(folder):  # An fsync saves its own file's name, and not those that were made before.
+        return since
+    return max((each.stat().st_mtime_ns for each in folder.glob("data/??")), default=0)
 
 
 def is_copy(folder: Path) -> bool:
@@ -174,8 +202,8 @@ class PowerCuts:
         spans = [PowerCutSpan(*map(int, each)) for each in note["cuts"]]
         self.was_left_synced = note["since"] is None
         if not self.was_left_synced and note["cache"] != self._cache:
-            saved = max((each.stat().st_mtime_ns for each in self._path.parent.glob("data/??")), default=0)
-            spans.append(PowerCutSpan(int(note["since"]), _OPEN_END, saved).ended())
+            since = int(note["since"])
+            spans.append(PowerCutSpan(since, _OPEN_END, _saved_until(self._path.parent, since)).ended())
             self.is_new = True
         self.spans = spans[-_SPANS_MAX:]
 

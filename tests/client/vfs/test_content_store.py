@@ -117,8 +117,6 @@ def test_a_file_that_is_open_stays_what_it_is(store, folder):
     os.close(fd)
 
 
-
-
 @pytest.mark.parametrize("spoil", ["mark", "second name"])
 def test_a_file_that_is_not_like_others_is_unlinked(store, folder, tmp_path, spoil):
     write(store, OLD, b"of a backup too")
@@ -130,16 +128,6 @@ def test_a_file_that_is_not_like_others_is_unlinked(store, folder, tmp_path, spo
     assert store.open(OLD) is None
     assert spares(folder) == []
     assert spoil == "mark" or (tmp_path / "backup").read_bytes() == b"of a backup too"
-
-
-
-
-
-
-
-
-
-
 
 
 def failing(code):
@@ -169,8 +157,6 @@ def test_without_descriptors_files_can_still_be_removed(store, monkeypatch):
         with refused(errno.EMFILE):
             store.create(NEW)
     assert store.open(OLD) is None
-
-
 
 
 def test_a_quota_that_ends_in_the_middle_of_a_write_leaves_the_size_alone(store, monkeypatch):
