@@ -1,12 +1,14 @@
 """Real mounts with their contents on a file system in a file.  A copy of that file is the disk after a power cut."""
 
 import contextlib
+import errno
 import os
 import subprocess
 
 import pytest
 
-from tests.support.disks import FILE_SYSTEMS, format_image
+from tests.support.disks import FILE_SYSTEMS, fill, format_image
+from tests.support.disks import disk as disk_of
 from tests.support.programs import qunfs, said, skip_without_fuse
 from tests.support.write_back_cluster import fsync, running_site
 
@@ -81,7 +83,7 @@ def check(here):
 
 @pytest.fixture(scope="module")
 def site():
-    with running_site(clients=10) as made:
+    with running_site(clients=13) as made:
         yield made
 
 
@@ -177,3 +179,21 @@ def test_with_replicas_on_the_same_disk(tmp_path):
         assert "file-with" not in checked
         said("mount", cluster, here)
         check(here)
+
+
+@pytest.mark.parametrize("kind", FILE_SYSTEMS)
+def test_a_write_error_that_another_program_has_seen_still_fails_the_sync(site, tmp_path, kind):
+    """The disk is thin: while its pool is full, writes to unused blocks fail."""
+    with disk_of(tmp_path / "pool", "size=400m") as pool, mounted(site, pool, "", kind=kind) as (disk, mount):
+        here = mount.delegated()
+        for number in range(40):
+            (here / str(number)).write_bytes(b"first")
+        fsync(here)
+        disk.sync()
+        fill(pool / "full")
+        for number in range(40):
+            append(here / str(number), SYNCED)
+        assert subprocess.run(["sync", "-f", disk.path], check=False).returncode != 0
+        (pool / "full").unlink()
+        with pytest.raises(OSError, check=lambda error: error.errno in (errno.EIO, errno.ENOSPC, errno.EROFS)):
+            fsync(here)

@@ -117,6 +117,7 @@ class ContentStore:
             self.cuts: Final = PowerCuts(self.pinned)
             self.outdated: Final = OutdatedContents(self.pinned, self.cuts)
             self.syncing: Final = SyncTracker(self.pinned, self._path, self.cuts, self.outdated.save)
+            stack.callback(self.syncing.close)
             self._descriptors = stack.pop_all()
 
     @contextlib.asynccontextmanager

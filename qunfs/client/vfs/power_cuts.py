@@ -12,11 +12,13 @@ unsynced tail, and the position of a nonzero byte in it.
 
 import contextlib
 import ctypes
+import errno
 import fcntl
 import json
 import logging
 import os
 import struct
+import threading
 import time
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
@@ -318,6 +320,16 @@ class SyncTracker:
         """Size at the last sync of each content file that has been appended to since."""
         self._soon: set[int] = set()
         self._woken = trio.Event()
+        self._disk = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
+        """A descriptor that is older than all unsynced writes.  On a newer one, syncfs(2) would omit their errors if
+        another program had seen them first."""
+        self._disk_lock = threading.Lock()
+        """Lock for syncing the whole disk, since only one of two threads would get an error."""
+        self._has_explained_error = False
+        """True if a file's fsync has failed since the last syncfs(2), which will report that error again."""
+
+    def close(self) -> None:
+        os.close(self._disk)
 
     def changed(self, part: Part) -> None:
         """Mark a content file or directory as unsynced.  Call this with every change."""
@@ -378,6 +390,7 @@ class SyncTracker:
         except OSError as error:
             log.error("object %x: the disk has lost writes to its contents: %s", obj, error.strerror)
             self.failed.add(obj)
+            self._has_explained_error = True
             raise
 
     def _sync_part(self, part: Part) -> None:
@@ -400,10 +413,30 @@ class SyncTracker:
 
     def _sync_many(self, parts: Collection[Part]) -> None:
         if len(parts) > _ONE_BY_ONE_MAX:
-            with contextlib.suppress(OSError):  # syncfs(2) does not say which file failed, so fall back to fsync.
-                _sync_file_system(self._folder)
-                return
-        self._sync_each(parts)
+            self._sync_disk()
+        else:
+            self._sync_each(parts)
+
+    def _sync_disk(self) -> None:
+        """Sync the whole file system.  If it has lost any write, find out which of the unsynced files have."""
+        with self._disk_lock:
+            try:
+                _sync_file_system(self._disk)
+            except OSError as error:
+                parts = list(self._unsynced)
+                self._sync_each(parts)
+                if error.errno in (errno.EIO, *NO_ROOM) and not self._has_explained_error:
+                    # The kernel forgets a file's error when it evicts the inode, so any of them may have had it.
+                    log.error("%s: the disk has lost writes: %s", self._folder.resolve(), error.strerror)
+                    self.failed.update(part for part in parts if isinstance(part, int))
+            self._has_explained_error = False
+
+    def _forget_disk_errors(self) -> None:
+        """Renew the descriptor while nothing is unsynced, so that other programs' errors cost no later file."""
+        with contextlib.suppress(OSError):
+            fresh = os.open(self._folder, os.O_RDONLY | os.O_CLOEXEC)
+            os.dup2(fresh, self._disk, inheritable=False)
+            os.close(fresh)
 
     # --- background syncing -------------------------------------------------------------------------------------------
 
@@ -426,7 +459,7 @@ class SyncTracker:
             log.warning("%s has lost power while it was in use: unsynced writes may be lost", self._folder.resolve())
         if not self._cuts.was_left_synced:
             if any((self._folder / "data").iterdir()):
-                _sync_file_system(self._folder)
+                _sync_file_system(self._disk)
             # A new folder needs this sync, but its parent may be unreadable.
             with contextlib.suppress(PermissionError):
                 sync_directory(self._folder / "..")
@@ -447,6 +480,8 @@ class SyncTracker:
     async def checkpoint(self, is_last: bool = False) -> None:
         """Sync everything written so far, and record that in ``power.json``."""
         now, parts = WALL.now(), list(self._unsynced)
+        if not parts:
+            self._forget_disk_errors()
         if parts or is_last:
             with self._logging_failure():
                 await self._run_sync_round(parts, partial(self._sync_many, parts))
@@ -478,11 +513,7 @@ async def regularly(job: Callable[[], Awaitable[None]]) -> None:
         await job()
 
 
-def _sync_file_system(folder: Path) -> None:
-    fd = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        if ctypes.CDLL(None, use_errno=True).syncfs(fd):
-            code = ctypes.get_errno()
-            raise OSError(code, os.strerror(code))
-    finally:
-        os.close(fd)
+def _sync_file_system(fd: int) -> None:
+    if ctypes.CDLL(None, use_errno=True).syncfs(fd):
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code))

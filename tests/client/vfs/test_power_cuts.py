@@ -472,8 +472,36 @@ async def test_nobody_waits_for_a_checkpoint(machine, monkeypatch, nursery):
 
 async def test_what_a_killed_mount_has_written_is_synced_by_the_next(machine, monkeypatch):
     synced = []
-    monkeypatch.setattr(power_cuts, "_sync_file_system", synced.append)
+    monkeypatch.setattr(power_cuts, "_sync_file_system", lambda fd: synced.append(Path(f"/proc/self/fd/{fd}")))
     await machine.file(synced=False)
     machine.mount()
     async with machine.store.syncing.running():
         assert [path.resolve() for path in synced] == [machine.folder]
+
+
+def lose_write(_fd):
+    raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+
+@pytest.mark.parametrize("is_known", [True, False], ids=["one file's fsync fails", "none does"])
+async def test_an_error_of_the_whole_disk_costs_the_file_that_has_it_or_else_all(machine, monkeypatch, is_known):
+    monkeypatch.setattr(power_cuts, "_ONE_BY_ONE_MAX", 0)
+    monkeypatch.setattr(power_cuts, "_sync_file_system", lose_write)
+    await machine.file(name=b"synced")
+    files = [await machine.file(name=name, synced=False) for name in (b"f", b"g")]
+    bad = machine.path(files[0])
+    monkeypatch.setattr(os, "fsync", lambda fd: is_known and bad.samefile(f"/proc/self/fd/{fd}") and lose_write(fd))
+    await machine.store.syncing.sync_all()
+    assert machine.store.syncing.failed == set(files[:1] if is_known else files)
+
+
+async def test_an_error_that_an_fsync_has_reported_costs_no_later_file(machine, monkeypatch):
+    monkeypatch.setattr(power_cuts, "_ONE_BY_ONE_MAX", 0)
+    monkeypatch.setattr(power_cuts, "_sync_file_system", lose_write)
+    first = await machine.file(synced=False)
+    machine.failures.append(OSError(errno.EIO, "lost"))
+    with refused(errno.EIO):
+        await machine.store.sync(first)
+    later = await machine.file(name=b"g", synced=False)
+    await machine.store.syncing.sync_all()
+    assert later not in machine.store.syncing.failed
