@@ -282,6 +282,8 @@ class QunfsOperations(Handlers):
             # Write back dirty mmap pages first, or they would overwrite the new mtime when they arrive.
             await self._pages.send_mapped(file)
         defers = not fields.update_size and file in self._writers
+        if file is not None and (fields.update_mode or fields.update_uid or fields.update_gid) and file.holds_data:
+            defers = False  # Until the replicas have the change, other mounts let users at the data by the old rights.
         with self._files.write_back.deferring(inode) if defers else nullcontext():
             entry = await self._writer.setattr(inode, attr, fields, fh, ctx)
         in_kernel.former_owners.pop(inode, None)

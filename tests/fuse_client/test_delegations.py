@@ -15,6 +15,7 @@ import pytest
 
 from qunfs.client.delegation.lease_lifecycle import UPDATES_BEFORE
 from qunfs.client.driver.wall_clock import WALL
+from tests.support.acls import ACCESS, encode
 from tests.support.lingering import AGO_MAX
 from tests.support.programs import eventually, stopped
 from tests.support.syscalls import as_user, refused
@@ -176,15 +177,37 @@ def test_an_acknowledged_name_is_at_the_replicas(default, other):
 def test_attributes_of_an_open_file_travel_with_its_size(default, other, end):
     path = default.delegated() / "f"
     with path.open("xb", buffering=0) as file:
-        file.write(b"12345")
         os.fchown(file.fileno(), 7, 8)
         os.fchmod(file.fileno(), 0o640)
+        assert default.unsent() == 1  # Owner and mode are folded.
+        file.write(b"12345")
         os.utime(file.fileno(), ns=(TIME_NS, TIME_NS))
-        assert default.unsent() == 2  # size, owner and mode are folded
+        assert default.unsent()
         assert other.view(path).stat().st_size == 0
         end(file)
         seen = other.view(path).stat()
     assert (seen.st_size, seen.st_uid, seen.st_gid, seen.st_mode, seen.st_mtime_ns) == (5, 7, 8, 0o100640, TIME_NS)
+
+
+@pytest.mark.parametrize("is_committed", [False, True])
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        (lambda fd: os.fchmod(fd, 0o600), (0o600, 0)),
+        (lambda fd: os.fchown(fd, 7, -1), (0o644, 7)),
+        (lambda fd: os.setxattr(fd, ACCESS, encode("u::rw g:: o::")), (0o600, 0)),
+    ],
+    ids=["chmod", "chown", "acl"],
+)
+def test_new_rights_of_a_file_with_data_hold_when_the_call_returns(default, replicas, change, expected, is_committed):
+    path = default.delegated() / "f"
+    with path.open("xb", buffering=0) as file:
+        file.write(b"secret")
+        if is_committed:
+            os.fsync(file)
+        change(file.fileno())
+        assert not default.unsent()
+        assert (mode_of(replicas.view(path)), replicas.view(path).stat().st_uid) == expected
 
 
 @pytest.mark.parametrize("options", ["", "async"])

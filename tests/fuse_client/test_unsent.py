@@ -215,7 +215,7 @@ def test_the_journal_does_not_undo_what_another_mount_has_set_since(holder, othe
 def test_close_fails_for_a_mode_that_another_mount_has_overtaken(site, other):
     mount = site.mount("", lingers=True)
     path = filled(mount, "f") / "f"
-    fd = os.open(path, os.O_WRONLY)
+    fd = os.open(path, os.O_WRONLY | os.O_TRUNC)  # Only the mode of an empty file is gathered.
     os.fchmod(fd, 0o666)
     with stopped(mount.process.pid):
         other.view(path).chmod(0o600)

@@ -202,6 +202,11 @@ class OpenFile:
             return end_of(self.local.fd)
         return self.known.size if self.replicated is None else max(self.known.size, self.replicated.draft.end)
 
+    @property
+    def holds_data(self) -> bool:
+        """True if the file has bytes, here or on the replicas."""
+        return self.known.size > 0 or self.size > 0
+
     def used(self, attributes: fattr3, size: int) -> int:
         """Return an upper bound on the space that the file uses, including its uncommitted writes."""
         return size if self.replicated is None else min(size, attributes.used + self.replicated.draft.weight)
