@@ -10,6 +10,7 @@ from typing import Any, Final, cast
 
 import trio
 
+from qunfs.base.formatting import named
 from qunfs.client.driver.base import ClientNetworkDriver, log
 from qunfs.client.driver.observing import CompletedOperation, Observer, tell
 from qunfs.client.driver.timeouts import move_on_if_stalled
@@ -363,6 +364,8 @@ class QuClient(ClientNetworkDriver[Client]):
         why = no_quorum(self._cluster.quorums, missing)
         if why and not self._connections and self._cluster.resize is None:
             why += f"; if the cluster was resized, bring its newest {FILE_NAME} to {self._cluster.directory}"
+        if not why and (servers := self._client.wrong_clocks):
+            return f"the time on {named('server', servers)} is far from that of the others: set it"
         if not why and self.is_waiting_for_holder():
             return "another mount is slow to send its queued changes; this takes a minute at most"
         return why or "enough servers answer; other clients are contending, or repairs are in progress"

@@ -136,6 +136,8 @@ class ClientContext:
     """Clock time at which the latest update began."""
     set_clock: Callable[[int], None] | None = None
     """Function that replaces a wrong ``wall_ns`` with the replicas' time.  Without it, updates raise WrongClock."""
+    wrong_clocks: int = 0
+    """Bitmap of the servers for whose clocks an update waits."""
 
     def backoff(self, attempt: int, stretch: int = 1) -> Pause:
         """Return a pause of randomised exponential length, multiplied by ``stretch``.

@@ -32,7 +32,7 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import LeaseNotice, LivesReply, Type, Watch
 from qunfs.protocol.model.operation import Answer, Call, Credentials, Registry
 from qunfs.protocol.model.parsing import parse_reply_untrusted
-from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 
 _INCARNATIONS_KEPT: Final = 256
 _LIVES: Final = int(Type.LIVES_REPLY)
@@ -305,6 +305,11 @@ class Client:
     def report_overtaking_to(self, callback: Callable[[int, str], None]) -> None:
         """Set the callback for operations that stop waiting for a lease holder.  It gets the holder and the reason."""
         self._context.on_overtaking = callback
+
+    @property
+    def wrong_clocks(self) -> list[int]:
+        """The servers whose clocks are so far off that an update waits for them."""
+        return list(servers_of(self._context.wrong_clocks))
 
     def follow_clocks(self, set_clock: Callable[[int], None]) -> None:
         """Use the replicas' time when they refuse ours.  ``set_clock`` gets it, and must correct later ``wall_ns``."""

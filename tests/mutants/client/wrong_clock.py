@@ -6,6 +6,7 @@ from tests.mutants.patching import returns
 
 WHERE = "docs/internals/protocol.md, the replicas' time"
 TESTS = "tests/protocol/client/test_wrong_clock.py::test_"
+WAITS = f"{TESTS}an_update_waits_until_wrong_servers_are_set_and_does_not_move_a_right_client"
 
 
 @mutant("a client takes the replicas' time", WHERE, f"{TESTS}an_update_runs_once_with_the_time_of_the_replicas")
@@ -20,9 +21,19 @@ def any_replica_sets_the_time() -> None:
     returns(update.is_between_correct, True)
 
 
-@mutant(
-    "other replies agree with the client", WHERE, f"{TESTS}a_minority_of_wrong_servers_does_not_move_a_right_client"
-)
+@mutant("other replies agree with the client", WHERE, WAITS)
 def only_refusals_tell_the_time() -> None:
     """One wrong server too many moves the clocks of all mounts."""
     returns(update.servers_of, [], inside=update._take_time_of_replicas)
+
+
+@mutant("an update waits for wrong clocks", WHERE, WAITS)
+def wrong_servers_fail_updates() -> None:
+    """A script's appended line is lost, although the script has seen no error."""
+    returns(update._waits_for_clocks, False)
+
+
+@mutant("but not for right ones", WHERE, f"{TESTS}an_update_does_not_wait_if_servers_with_right_clocks_refuse_its_time")
+def every_refusal_of_a_time_waits() -> None:
+    """A commit whose blocks are too old waits for ever."""
+    returns(update._waits_for_clocks, True)

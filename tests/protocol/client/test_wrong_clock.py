@@ -6,7 +6,7 @@ import pytest
 
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model.errors import WrongClock, cause_of
-from qunfs.protocol.model.messages import Status, UpdateReply
+from qunfs.protocol.model.messages import Status, Type, UpdateReply
 from qunfs.protocol.model.parsing import number_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
@@ -67,8 +67,30 @@ def test_a_liar_does_not_choose_the_time(liar, claim):
     assert 0 <= taken_s <= 50
 
 
-def test_a_minority_of_wrong_servers_does_not_move_a_right_client():
+@pytest.mark.parametrize("skews", [{1: HOUR_S, 2: HOUR_S}, {0: HOUR_S, 1: HOUR_S, 2: -HOUR_S, 3: -HOUR_S}])
+def test_an_update_waits_until_wrong_servers_are_set_and_does_not_move_a_right_client(skews):
+    def ask(server, payload):
+        if stage.now > began + 20:
+            stage.skews = {}
+        else:
+            blamed.update(stage.client.wrong_clocks)
+        return stage.ask(server, payload)
+
+    stage, blamed = Stage(0), set()
+    stage.skews, began = skews, stage.now
+    assert stage.append(ask).error is None
+    assert stage.now > began + 20
+    assert stage.appended() == [[b"x"]]
+    assert (stage.taken_s, blamed, stage.client.wrong_clocks) == ([], set(skews), [])
+
+
+def test_an_update_does_not_wait_if_servers_with_right_clocks_refuse_its_time():
+    """They do so if a commit's blocks are too old."""
+
+    def ask(server, payload):
+        if payload[0] != Type.UPDATE:
+            return stage.ask(server, payload)
+        return [UpdateReply(Status.TIME, answer=b"%d" % stage.wall_ns).pack(number_untrusted(payload))]
+
     stage = Stage(0)
-    stage.skews = {1: HOUR_S, 2: HOUR_S}
-    assert isinstance(cause_of(stage.append().error), WrongClock)
-    assert stage.taken_s == []
+    assert isinstance(cause_of(stage.append(ask).error), WrongClock)
