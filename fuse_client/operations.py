@@ -37,7 +37,6 @@ from qunfs.client.vfs.lock_coherence import FileLocks, LockerIdentity
 from qunfs.client.vfs.name_cache import NameCache
 from qunfs.client.vfs.namespace import Namespace
 from qunfs.client.vfs.open_file import Handle, OpenFile
-from qunfs.client.vfs.power_cuts import regularly
 from qunfs.client.vfs.range_operations import FallocateMode, RangeOperations
 from qunfs.client.vfs.replication import RunningBlockAccess
 from qunfs.client.vfs.write_back import WriteBack
@@ -196,8 +195,8 @@ class QunfsOperations(Handlers):
         await self._layer.notes.take_over()
 
     async def commit_regularly(self) -> None:
-        """Periodically commit open files with local contents, until cancelled."""
-        await regularly(self._layer.commit_local)
+        """Periodically commit the writes to open files, until cancelled."""
+        await self._layer.commit_regularly()
 
     def init(self) -> None:
         self.started.set()

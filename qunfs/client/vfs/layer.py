@@ -10,8 +10,11 @@ cases so that they can be reported.  The replicas may refuse a queued write-back
 import logging
 import os
 from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import nullcontext, suppress
+from contextlib import nullcontext
+from itertools import count
 from typing import Any, Final
+
+import trio
 
 from qunfs.client.locks.errors import LockLost
 from qunfs.client.locks.locker import Locker
@@ -30,6 +33,11 @@ from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
 
 log = logging.getLogger(__name__)
+
+COMMIT_EVERY_S: Final = 1.0
+"""Seconds between commits of the files that stay open."""
+_RETRY_TURNS: Final = 10
+"""Number of those commits after which one that has failed is tried again."""
 
 
 class FileLayer:
@@ -413,15 +421,26 @@ class FileLayer:
             await self.commit(file, durable=replaces)
         await self.notes.require_whole(obj, who, replaces)
 
-    async def commit_local(self) -> None:
-        """Commit all open local files, and mark on the replicas the files whose writes the disk has lost.
+    async def commit_regularly(self) -> None:
+        """Commit the writes to files that stay open, until cancelled.
 
-        Recovery from a power cut relies on the replicas' attributes, so they must not lag far behind the disk.
+        Other mounts see nothing of them before, and recovery from a power cut relies on the replicas' attributes.
         """
-        for file in self._files.all():
-            if file.local.fd is not None:
-                with suppress(*FAILURES):  # The next fsync or close retries and reports the error.
-                    await self.commit(file)
+        failing: set[int] = set()
+        for turn in count(1):
+            await trio.sleep(COMMIT_EVERY_S)
+            if turn % _RETRY_TURNS == 0:
+                failing.clear()
+                await self.note_disk_losses()
+            for file in self._files.all():
+                if file.dirty and file.object not in failing:
+                    try:
+                        await self.commit(file)
+                    except FAILURES:  # The next fsync or close retries and reports the error.
+                        failing.add(file.object)
+
+    async def note_disk_losses(self) -> None:
+        """Mark on the replicas the files whose writes the disk has lost."""
         for obj in self._errors.on_disk():
             if obj not in self.notes.own:
                 await self.notes.leave(obj, Credentials(os.getuid(), os.getgid()), StatusError(nfsstat3.NFS3ERR_IO))

@@ -21,7 +21,7 @@ import struct
 import threading
 import time
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
+from collections.abc import AsyncIterator, Callable, Collection, Iterator
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -447,7 +447,7 @@ class SyncTracker:
             await trio.to_thread.run_sync(self._begin)
         try:
             async with background() as nursery:
-                nursery.start_soon(regularly, self.checkpoint)
+                nursery.start_soon(self._checkpoint_regularly)
                 nursery.start_soon(self._sync_soon)
                 yield
         finally:
@@ -487,6 +487,11 @@ class SyncTracker:
                 await self._run_sync_round(parts, partial(self._sync_many, parts))
                 await trio.to_thread.run_sync(self._note, None if is_last else now)
 
+    async def _checkpoint_regularly(self) -> None:
+        while True:
+            await trio.sleep(CHECKPOINT_S)
+            await self.checkpoint()
+
     async def _sync_soon(self) -> None:
         while True:
             await self._woken.wait()
@@ -504,13 +509,6 @@ class SyncTracker:
         except OSError as error:
             folder = self._folder.resolve()
             log.warning("%s cannot be synced (%s): after a power cut, files may count as damaged", folder, error)
-
-
-async def regularly(job: Callable[[], Awaitable[None]]) -> None:
-    """Run a job every CHECKPOINT_S seconds until cancelled."""
-    while True:
-        await trio.sleep(CHECKPOINT_S)
-        await job()
 
 
 def _sync_file_system(fd: int) -> None:

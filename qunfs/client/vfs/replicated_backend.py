@@ -40,8 +40,8 @@ HELD_MAX: Final = 128 * 1024 * 1024
 """Limit on the uncommitted bytes of all files together."""
 SIZE_MAX: Final = 1 << 50
 """Maximum file size.  A file of this size has a hash tree with four levels of nodes."""
-WRITE_BACK_S: Final = 10.0
-"""Seconds between background commits of dirty files that stay open."""
+_GRACE_CHECK_S: Final = 10.0
+"""Seconds after which a change of the gc grace period is noticed."""
 _RENEWALS: Final = 3
 """Number of times per gc grace period that the blocks of a removed but still open file are stored again."""
 
@@ -125,7 +125,6 @@ class ReplicatedContents(ContentsBackend):
         self._space = None if replication.gauge is None else FreeSpaceCheck(replication.gauge, files, self._spill)
         self._held = 0
         """Upper bound on the uncommitted bytes of all files.  It is recomputed when it reaches HELD_MAX."""
-        replication.nursery.start_soon(self._commit_regularly)
         replication.nursery.start_soon(self._renew_removed_files, replication)
 
     def statvfs(self) -> os.statvfs_result:
@@ -294,20 +293,12 @@ class ReplicatedContents(ContentsBackend):
             async with file.lock:
                 await _store_removed(file, file.draft, file.size)
 
-    async def _commit_regularly(self) -> None:
-        while True:
-            await trio.sleep(WRITE_BACK_S)
-            for file in self._files.all():
-                if file.draft is not None and file.dirty:
-                    with contextlib.suppress(*FAILURES):  # The next fsync or close retries and reports the error.
-                        await self.commit(file)
-
     async def _renew_removed_files(self, replication: RunningBlockAccess) -> None:
         """Periodically store the blocks of removed but open files again, so that gc does not delete them."""
         began = trio.current_time()
         while True:
             due = began + replication.grace_s() / _RENEWALS
-            await trio.sleep_until(min(due, trio.current_time() + WRITE_BACK_S))  # The grace period may change.
+            await trio.sleep_until(min(due, trio.current_time() + _GRACE_CHECK_S))
             if trio.current_time() < due:
                 continue
             began = trio.current_time()

@@ -209,7 +209,7 @@ async def test_what_a_local_disk_has_lost_is_noted_with_the_next_round_of_syncs(
     one = mount(replicated=False)
     await one.put(obj := await one.create(), b"new")
     one.store.syncing.failed.add(obj)
-    await one.io.commit_local()
+    await one.io.note_disk_losses()
     with refused(errno.EIO):
         await name_anew(mount(), obj)
 

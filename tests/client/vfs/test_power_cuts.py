@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from qunfs.client.vfs import power_cuts
+from qunfs.client.vfs import layer, power_cuts
 from qunfs.client.vfs.content_store import ContentStore, is_cut, mark_cut
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.power_cuts import NAME, PowerCuts
@@ -448,7 +448,8 @@ async def test_a_rewritten_file_is_synced_behind_its_close_and_all_at_the_end(ma
 
 async def test_a_file_that_stays_open_is_synced_and_committed_in_time(machine, monkeypatch, nursery):
     monkeypatch.setattr(power_cuts, "CHECKPOINT_S", 0.01)
-    nursery.start_soon(power_cuts.regularly, machine.m.io.commit_local)
+    monkeypatch.setattr(layer, "COMMIT_EVERY_S", 0.01)
+    nursery.start_soon(machine.m.io.commit_regularly)
     async with machine.store.syncing.running():
         handle = await machine.m.open(await machine.m.create())
         await machine.m.write(handle, 0, b"a line")

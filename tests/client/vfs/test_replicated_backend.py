@@ -1,5 +1,6 @@
 """The rules of docs/internals/file-layer.md, "Replicated contents", between mounts."""
 
+import errno
 import os
 import random
 
@@ -160,12 +161,29 @@ async def test_memory_is_bounded(mount, monkeypatch, files, removed):
         assert await one.io.read(handle, 0, 10**7) == 16 * piece
 
 
-async def test_a_file_that_stays_open_is_written_back(autojump_clock, mount):
-    one = mount()
+@pytest.mark.parametrize("replicated", [False, True])
+async def test_a_file_that_stays_open_is_committed_within_a_second(autojump_clock, mount, nursery, replicated):
+    one = mount(replicated)
+    nursery.start_soon(one.io.commit_regularly)
     obj = await one.create()
     await one.write(await one.open(obj), 0, b"a line")
-    await trio.sleep(replicated_backend.WRITE_BACK_S + 1)
-    assert await mount().get(obj) == b"a line"
+    await trio.sleep(1.1)
+    assert (await mount().service.getattr(SUPERUSER, obj)).obj_attributes.size == 6
+    assert await (mount() if replicated else one).get(obj) == b"a line"
+
+
+async def test_a_commit_that_fails_is_repeated_only_every_ten_seconds(autojump_clock, mount, nursery, monkeypatch):
+    async def failing(_file):
+        tried.append(round(trio.current_time() - began))
+        raise OSError(errno.EIO, "lost")
+
+    one, tried = mount(), []
+    await one.write(await one.open(await one.create()), 0, b"a line")
+    monkeypatch.setattr(one.io, "commit", failing)
+    began = trio.current_time()
+    nursery.start_soon(one.io.commit_regularly)
+    await trio.sleep(25)
+    assert tried == [1, 10, 20]
 
 
 async def test_cached_blocks_cost_no_message(mount, blocks):
