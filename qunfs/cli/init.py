@@ -87,6 +87,9 @@ def init(
     say(f"{directory}: {counted(made.n, 'replica')} (b={made.b}, t={made.t}) at {where}; clients {names}")
     if made.replicates_contents:
         tell_of_contents(made)
+    else:
+        where = f"{directory}/clients/NAME/contents"
+        say(f"file contents stay with their writer, in {where}, and are lost with it; see --contents replicated")
     for warning in (*loopback_warnings(made, named_like_this_machine(made)), *made.times.warnings()):
         say(warning)
     quoted = shlex.quote(str(directory))

@@ -84,6 +84,7 @@ def test_init_makes_a_cluster_and_does_not_overwrite_it(
     code, output, errors = run_main("init", tmp_path / "c", "-b", "1")
     assert (code, output) == (0, "")
     assert "6 replicas (b=1, t=1)" in errors
+    assert f"{tmp_path}/c/clients/NAME/contents" in errors
     before = (tmp_path / "c" / "cluster.toml").read_bytes()
     code, _, errors = run_main("init", tmp_path / "c", "-b", "1")
     assert code == 1
