@@ -126,6 +126,10 @@ def _cache_id(folder: Path) -> str:
     mounted: list[int] = []
     with suppress(OSError):
         mounted = [path.stat().st_ino for path in paths if path.exists()]
+    return _id_in_this_boot(mounted)
+
+
+def _id_in_this_boot(mounted: list[int]) -> str:
     return str(uuid.uuid5(uuid.NAMESPACE_OID, f"{boot_id()} {mounted}"))
 
 
@@ -203,7 +207,9 @@ class PowerCuts:
             return  # The folder was copied or restored, so a power cut does not explain missing writes.
         spans = [PowerCutSpan(*map(int, each)) for each in note["cuts"]]
         self.was_left_synced = note["since"] is None
-        if not self.was_left_synced and note["cache"] != self._cache:
+        # On btrfs, earlier releases recorded only the boot.
+        is_same_boot_on_btrfs = note["cache"] == _id_in_this_boot([]) and _btrfs_id(self._path.parent) is not None
+        if not self.was_left_synced and note["cache"] != self._cache and not is_same_boot_on_btrfs:
             since = int(note["since"])
             spans.append(PowerCutSpan(since, _OPEN_END, _saved_until(self._path.parent, since)).ended())
             self.is_new = True
@@ -325,14 +331,14 @@ class SyncTracker:
         another program had seen them first."""
         self._disk_lock = threading.Lock()
         """Lock for syncing the whole disk, since only one of two threads would get an error."""
-        self._has_explained_error = False
-        """True if a file's fsync has failed since the last syncfs(2), which will report that error again."""
 
     def close(self) -> None:
         os.close(self._disk)
 
     def changed(self, part: Part) -> None:
         """Mark a content file or directory as unsynced.  Call this with every change."""
+        if not self._unsynced:
+            self._forget_disk_errors()
         self._unsynced[part] = self._round
 
     def removed(self, obj: int) -> None:
@@ -353,7 +359,11 @@ class SyncTracker:
         folders = self._folders_of(obj)
 
         def work() -> None:
-            self._fsync(obj, fd)
+            try:
+                self._fsync(obj, fd)
+            except OSError:
+                self._sync_disk(is_explained=True)
+                raise
             self._sync_each(folders)
 
         await self._run_sync_round([obj, *folders], work)
@@ -390,46 +400,60 @@ class SyncTracker:
         except OSError as error:
             log.error("object %x: the disk has lost writes to its contents: %s", obj, error.strerror)
             self.failed.add(obj)
-            self._has_explained_error = True
             raise
 
-    def _sync_part(self, part: Part) -> None:
+    def _sync_part(self, part: Part) -> bool:
+        """Sync a file or directory, and return whether it is a file that has lost writes."""
         fd = os.open(part if isinstance(part, str) else self._path_of(part), os.O_RDONLY | os.O_CLOEXEC)
         try:
             if isinstance(part, str):
                 os.fsync(fd)
             else:
-                with contextlib.suppress(OSError):  # One failing file must not keep the others from being synced.
-                    self._fsync(part, fd)
+                self._fsync(part, fd)
+        except OSError:
+            if isinstance(part, str):
+                raise
+            return True  # One failing file must not keep the others from being synced.
         finally:
             os.close(fd)
+        return False
 
-    def _sync_each(self, parts: Collection[Part]) -> None:
+    def _sync_each(self, parts: Collection[Part]) -> bool:
+        """Sync files and directories one by one, and return whether any of the files has lost writes."""
+        has_lost = False
         for part in parts:
-            try:
-                self._sync_part(part)
-            except FileNotFoundError:  # The file was removed meanwhile.
-                continue
+            with contextlib.suppress(FileNotFoundError):  # The file was removed meanwhile.
+                has_lost |= self._sync_part(part)
+        return has_lost
+
+    def _sync_few(self, parts: Collection[Part]) -> None:
+        if self._sync_each(parts):
+            self._sync_disk(is_explained=True)
 
     def _sync_many(self, parts: Collection[Part]) -> None:
         if len(parts) > _ONE_BY_ONE_MAX:
             self._sync_disk()
         else:
-            self._sync_each(parts)
+            self._sync_few(parts)
 
-    def _sync_disk(self) -> None:
-        """Sync the whole file system.  If it has lost any write, find out which of the unsynced files have."""
+    def _sync_disk(self, *, is_explained: bool = False) -> None:
+        """Sync the whole file system.  If it has lost any write, find out which of the unsynced files have.
+
+        Call this with ``is_explained`` after a file's fsync has failed.  syncfs(2) reports that error once more, and a
+        later call would blame other files for it.
+        """
         with self._disk_lock:
             try:
                 _sync_file_system(self._disk)
             except OSError as error:
                 parts = list(self._unsynced)
-                self._sync_each(parts)
-                if error.errno in (errno.EIO, *NO_ROOM) and not self._has_explained_error:
-                    # The kernel forgets a file's error when it evicts the inode, so any of them may have had it.
-                    log.error("%s: the disk has lost writes: %s", self._folder.resolve(), error.strerror)
-                    self.failed.update(part for part in parts if isinstance(part, int))
-            self._has_explained_error = False
+                try:
+                    is_explained |= self._sync_each(parts)
+                finally:
+                    if error.errno in (errno.EIO, *NO_ROOM) and not is_explained:
+                        # The kernel forgets a file's error when it evicts the inode, so any of them may have had it.
+                        log.error("%s: the disk has lost writes: %s", self._folder.resolve(), error.strerror)
+                        self.failed.update(part for part in parts if isinstance(part, int))
 
     def _forget_disk_errors(self) -> None:
         """Renew the descriptor while nothing is unsynced, so that other programs' errors cost no later file."""
@@ -480,8 +504,6 @@ class SyncTracker:
     async def checkpoint(self, is_last: bool = False) -> None:
         """Sync everything written so far, and record that in ``power.json``."""
         now, parts = WALL.now(), list(self._unsynced)
-        if not parts:
-            self._forget_disk_errors()
         if parts or is_last:
             with self._logging_failure():
                 await self._run_sync_round(parts, partial(self._sync_many, parts))
@@ -498,7 +520,7 @@ class SyncTracker:
             objects, self._soon, self._woken = self._soon, set(), trio.Event()
             parts = {part for obj in objects for part in (obj, *self._folders_of(obj))}
             with self._logging_failure():
-                await self._run_sync_round(parts, partial(self._sync_each, parts))
+                await self._run_sync_round(parts, partial(self._sync_few, parts))
             await trio.sleep(_EARLY_SYNC_PAUSE_S)
 
     @contextlib.contextmanager

@@ -496,13 +496,53 @@ async def test_an_error_of_the_whole_disk_costs_the_file_that_has_it_or_else_all
     assert machine.store.syncing.failed == set(files[:1] if is_known else files)
 
 
-async def test_an_error_that_an_fsync_has_reported_costs_no_later_file(machine, monkeypatch):
+@pytest.mark.parametrize("is_repeated", [False, True])
+async def test_an_error_that_an_fsync_has_reported_neither_costs_nor_hides_a_later_file(
+    machine, monkeypatch, is_repeated
+):
+    def sync_disk(fd):
+        if unreported:
+            unreported.clear()
+            lose_write(fd)
+
     monkeypatch.setattr(power_cuts, "_ONE_BY_ONE_MAX", 0)
-    monkeypatch.setattr(power_cuts, "_sync_file_system", lose_write)
-    first = await machine.file(synced=False)
+    monkeypatch.setattr(power_cuts, "_sync_file_system", sync_disk)
+    first, unreported = await machine.file(synced=False), ["first"]
     machine.failures.append(OSError(errno.EIO, "lost"))
     with refused(errno.EIO):
         await machine.store.sync(first)
     later = await machine.file(name=b"g", synced=False)
+    if is_repeated:
+        unreported.append("later")
     await machine.store.syncing.sync_all()
-    assert later not in machine.store.syncing.failed
+    assert (later in machine.store.syncing.failed) == is_repeated
+
+
+@pytest.mark.parametrize("btrfs", [None, "some-uuid"])
+def test_the_note_of_a_release_that_did_not_know_btrfs_shows_no_power_cut_there(tmp_path, monkeypatch, btrfs):
+    monkeypatch.setattr(power_cuts, "_btrfs_id", lambda _: btrfs)
+    (tmp_path / "data").mkdir()
+    for mounted in ([], [7]):
+        cache = str(uuid.uuid5(uuid.NAMESPACE_OID, f"{power_cuts.boot_id()} {mounted}"))
+        monkeypatch.setattr(power_cuts, "_cache_id", lambda _, cache=cache: cache)
+        cuts = PowerCuts(tmp_path)
+        cuts.note(time.time_ns())
+    assert cuts.is_new == (btrfs is None)
+
+
+@pytest.mark.parametrize("is_earlier", [False, True])
+async def test_an_error_of_the_disk_costs_only_files_that_were_written_before_it(machine, monkeypatch, is_earlier):
+    def strike():  # Like an error, this flag belongs to the descriptors that are open at the time.
+        os.set_blocking(machine.store.syncing._disk, False)
+
+    monkeypatch.setattr(power_cuts, "_ONE_BY_ONE_MAX", 0)
+    monkeypatch.setattr(power_cuts, "_sync_file_system", lambda fd: os.get_blocking(fd) or lose_write(fd))
+    await machine.store.syncing.checkpoint()
+    if is_earlier:
+        strike()
+    first = await machine.file(synced=False)
+    if not is_earlier:
+        strike()
+    second = await machine.file(name=b"g", synced=False)
+    await machine.store.syncing.sync_all()
+    assert machine.store.syncing.failed == (set() if is_earlier else {first, second})
