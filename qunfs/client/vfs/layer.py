@@ -11,7 +11,6 @@ import logging
 import os
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import nullcontext
-from itertools import count
 from typing import Any, Final
 
 import trio
@@ -36,8 +35,8 @@ log = logging.getLogger(__name__)
 
 COMMIT_EVERY_S: Final = 1.0
 """Seconds between commits of the files that stay open."""
-_RETRY_TURNS: Final = 10
-"""Number of those commits after which one that has failed is tried again."""
+_RETRY_S: Final = 10.0
+"""Seconds after which a failed commit is tried again, and between checks for writes that the disk has lost."""
 
 
 class FileLayer:
@@ -426,18 +425,28 @@ class FileLayer:
 
         Other mounts see nothing of them before, and recovery from a power cut relies on the replicas' attributes.
         """
-        failing: set[int] = set()
-        for turn in count(1):
-            await trio.sleep(COMMIT_EVERY_S)
-            if turn % _RETRY_TURNS == 0:
-                failing.clear()
+        busy: set[OpenFile] = set()
+
+        async def commit(file: OpenFile) -> None:
+            try:
+                await self.commit(file)
+            except FAILURES:  # The next fsync or close retries and reports the error.
+                await trio.sleep(_RETRY_S)
+            busy.remove(file)
+
+        async def note_losses() -> None:
+            while True:
+                await trio.sleep(_RETRY_S)
                 await self.note_disk_losses()
-            for file in self._files.all():
-                if file.dirty and file.object not in failing:
-                    try:
-                        await self.commit(file)
-                    except FAILURES:  # The next fsync or close retries and reports the error.
-                        failing.add(file.object)
+
+        async with trio.open_nursery() as nursery:  # A commit that waits must not hold up those of other files.
+            nursery.start_soon(note_losses)
+            while True:
+                await trio.sleep(COMMIT_EVERY_S)
+                for file in self._files.all():
+                    if file.dirty and file not in busy:
+                        busy.add(file)
+                        nursery.start_soon(commit, file)
 
     async def note_disk_losses(self) -> None:
         """Mark on the replicas the files whose writes the disk has lost."""

@@ -183,7 +183,24 @@ async def test_a_commit_that_fails_is_repeated_only_every_ten_seconds(autojump_c
     began = trio.current_time()
     nursery.start_soon(one.io.commit_regularly)
     await trio.sleep(25)
-    assert tried == [1, 10, 20]
+    first, second, third = tried
+    assert first == 1
+    assert min(second - first, third - second) >= 10
+
+
+async def test_a_commit_that_waits_holds_up_no_other_file(autojump_clock, mount, nursery, monkeypatch):
+    async def waiting(file):
+        tried.append(file.object)
+        await trio.sleep_forever()
+
+    one, tried = mount(), []
+    objects = [await one.create(name) for name in (b"f", b"g")]
+    for obj in objects:
+        await one.write(await one.open(obj), 0, b"a line")
+    monkeypatch.setattr(one.io, "commit", waiting)
+    nursery.start_soon(one.io.commit_regularly)
+    await trio.sleep(5)
+    assert sorted(tried) == sorted(objects)
 
 
 async def test_cached_blocks_cost_no_message(mount, blocks):
