@@ -1,4 +1,4 @@
-"""What the front ends share, from a connection to the replicas up to open files.
+"""The code that the front ends share, from a connection to the replicas up to open files.
 
 Each subpackage imports only those after it:
 

@@ -1,4 +1,4 @@
-"""What block servers and their clients agree on (docs/internals/blocks.md).
+"""The protocol between block servers and their clients (docs/internals/blocks.md).
 
 * ``messages`` has the requests and replies.  Read it first.
 * ``names`` derives a block's name from its bytes.
