@@ -52,8 +52,8 @@ async def test_close_waits_for_a_size_that_is_gathered_meanwhile(tmp_path):
     handlers = QunfsOperations(service, store, gathering=WriteBack(client, Mode.WRITE_THROUGH))
     first, entry = await handlers.create(DIR, b"f", 0o644, os.O_WRONLY, USER)
     obj, wanted = entry.st_ino, pyfuse3.EntryAttributes()
-    wanted.st_mode = 0o600
-    fields = SimpleNamespace(**{field: field == "update_mode" for field in FIELDS})
+    wanted.st_mtime_ns = 10**18
+    fields = SimpleNamespace(**{field: field == "update_mtime" for field in FIELDS})
     second = await handlers.open(obj, os.O_WRONLY, USER)
     await handlers.write(first.fh, 0, b"one")
     async with trio.open_nursery() as nursery, client.gate:
