@@ -54,6 +54,7 @@ async def cost_of_a_lock(site, obj):
 @pytest.mark.parametrize("count", [1, 40])
 async def test_open_files_cost_a_lock_one_query_together_and_keep_their_pages(site, clock, count):
     a, b = site(), site()
+    await cost_of_a_lock(b, await a.create(b"first"))  # What a new locker asks at its start depends on the schedule.
     alone = await cost_of_a_lock(b, await a.create())
     await keep_open(a, b, count)
     dropped, obj = Dropped(b), await a.create(b"g")
