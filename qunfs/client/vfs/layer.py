@@ -428,8 +428,8 @@ class FileLayer:
         busy: set[OpenFile] = set()
 
         async def commit(file: OpenFile) -> None:
-            try:
-                await self.commit(file)
+            try:  # Nobody waits for this commit, so a slow machine is no reason to cut an append short.
+                await self.contents.commit(file, patience_s=_RETRY_S)
             except FAILURES:  # The next fsync or close retries and reports the error.
                 await trio.sleep(_RETRY_S)
             busy.remove(file)

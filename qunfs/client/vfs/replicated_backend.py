@@ -288,7 +288,7 @@ class ReplicatedContents(ContentsBackend):
 
     async def _spill(self, file: OpenFile) -> None:
         """Free the memory of a file's uncommitted writes by committing them, or only storing them if it is removed."""
-        await self.commit(file, whole=False)
+        await self.commit(file, patience_s=0)
         if file.users and file.removed and file.draft is not None:
             async with file.lock:
                 await _store_removed(file, file.draft, file.size)

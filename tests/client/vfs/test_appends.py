@@ -164,6 +164,19 @@ async def test_an_outcome_that_stays_unknown_is_an_error_and_not_repeated(mount)
     assert await one.get(obj) == b"old;mine;"
 
 
+async def test_the_regular_commit_waits_for_the_rest_of_a_slow_append(autojump_clock, mount, nursery):
+    one, two = mount(), mount()
+    obj, handle = await appending_to(one)
+    before = await two.get(obj)
+    nursery.start_soon(one.io.commit_regularly)
+    await one.io.write(handle, 0, b"half", halved=True)
+    await trio.sleep(5)
+    assert await two.get(obj) == before
+    await one.write(handle, 0, b"-way")
+    await trio.sleep(0.1)
+    assert await two.get(obj) == before + b"half-way"
+
+
 @pytest.mark.parametrize("cause", ["close", "read", "memory", "all memory"])
 async def test_no_commit_falls_between_the_parts_of_an_append(autojump_clock, mount, nursery, monkeypatch, cause):
     one, two = mount(), mount()

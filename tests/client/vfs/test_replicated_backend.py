@@ -173,13 +173,13 @@ async def test_a_file_that_stays_open_is_committed_within_a_second(autojump_cloc
 
 
 async def test_a_commit_that_fails_is_repeated_only_every_ten_seconds(autojump_clock, mount, nursery, monkeypatch):
-    async def failing(_file):
+    async def failing(_file, **_):
         tried.append(round(trio.current_time() - began))
         raise OSError(errno.EIO, "lost")
 
     one, tried = mount(), []
     await one.write(await one.open(await one.create()), 0, b"a line")
-    monkeypatch.setattr(one.io, "commit", failing)
+    monkeypatch.setattr(one.io.contents, "commit", failing)
     began = trio.current_time()
     nursery.start_soon(one.io.commit_regularly)
     await trio.sleep(25)
@@ -189,7 +189,7 @@ async def test_a_commit_that_fails_is_repeated_only_every_ten_seconds(autojump_c
 
 
 async def test_a_commit_that_waits_holds_up_no_other_file(autojump_clock, mount, nursery, monkeypatch):
-    async def waiting(file):
+    async def waiting(file, **_):
         tried.append(file.object)
         await trio.sleep_forever()
 
@@ -197,7 +197,7 @@ async def test_a_commit_that_waits_holds_up_no_other_file(autojump_clock, mount,
     objects = [await one.create(name) for name in (b"f", b"g")]
     for obj in objects:
         await one.write(await one.open(obj), 0, b"a line")
-    monkeypatch.setattr(one.io, "commit", waiting)
+    monkeypatch.setattr(one.io.contents, "commit", waiting)
     nursery.start_soon(one.io.commit_regularly)
     await trio.sleep(5)
     assert sorted(tried) == sorted(objects)
