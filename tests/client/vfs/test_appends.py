@@ -174,7 +174,7 @@ async def test_the_regular_commit_waits_for_the_rest_of_a_slow_append(autojump_c
     assert await two.get(obj) == before
     await one.write(handle, 0, b"-way")
     await trio.sleep(0.1)
-    assert await two.get(obj) == before + b"half-way"
+    assert await two.get(obj) == before + b"mine;half-way"
 
 
 @pytest.mark.parametrize("cause", ["close", "read", "memory", "all memory"])
