@@ -156,8 +156,6 @@ class AttributeWriter:
             return file.known
         if file is None or not file.removed:
             status, wcc = await self._service.setattr(who, inode, new)
-            if new.mtime is not None and status is nfsstat3.NFS3_OK:
-                self._files.note_new_mtime(wcc.after)
             if file is None or not (self._files.outlives(file, status) or file.removed):
                 self._files.check(status, inode)
                 self._namespace.attributes_changed(inode, wcc, asked)

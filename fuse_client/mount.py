@@ -129,7 +129,6 @@ async def serve(
         store = ContentStore(contents) if client is None else open_folder(client.cluster, contents)
         mode = options.delegations if options.attr_timeout and options.entry_timeout else Mode.NONE
         try:
-            await store.find_outdated(service)
             async with (
                 writing_back(client, mode, store.pinned, store.identity, outbox_of(client, blocks)) as write_back,
                 store.serving(),

@@ -136,7 +136,6 @@ async def _run(request: NfsRequest, access: ExportChecker, throttle: Throttle) -
         client = request.cluster.client(request.client)
         mode = Mode.WRITE_THROUGH if request.delegations else Mode.NONE
         with contextlib.closing(await _contents(request)) as store:
-            await store.find_outdated(service)
             async with (
                 block_access(request.cluster, request.client) as (blocks, block_store),
                 writing_back(core, mode, store.pinned, store.identity, outbox_of(core, block_store)) as write_back,

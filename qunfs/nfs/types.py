@@ -76,7 +76,7 @@ class fattr3(NamedTuple):
     store: bytes = b""
     """UUID of the store (a mount's folder, or the block servers) with the file's bytes.  Empty until written."""
     generation: int = 0
-    """Counter that increases when the contents move to another store.  Contents of an older generation are invalid."""
+    """Number that increases when the contents move to another store, and with each commit of local contents."""
 
     @property
     def extension(self) -> Extension:
@@ -141,7 +141,7 @@ class sattr3(NamedTuple):
     The first store to write owns the file's contents, until another sets size 0.
     """
     generation: int | None = None
-    """The file's ``generation`` when it was written.  If the contents have moved since, the status is REMOTE."""
+    """The file's ``generation`` when it was written.  If it has another now, the status is REMOTE."""
     when: int = 0
     """Time at which the contents were written, if that was a moment ago, or 0.  The new ctime is derived from it."""
 

@@ -236,8 +236,6 @@ class FileData:
         if new.size is None:
             status, wcc = await self._service.setattr(who, file.object, new, guard)
             check(status)
-            if new.mtime is not None:
-                self._files.note_new_mtime(wcc.after)
             # Cache the result, or a concurrent WRITE would return the old mode as if it were newer.
             self._files.learn(wcc.after, self._inodes.now())
             return wcc

@@ -18,6 +18,8 @@ LINK_MAX: Final = 65_000
 SUBDIRECTORIES_MAX: Final = (1 << 31) - 3
 """Maximum number of subdirectories, which keeps a directory's link count within a signed 32-bit integer."""
 
+VERSION_END: Final = 1 << 62
+"""Exclusive upper bound of the version of a file's local contents."""
 COOKIE_MAX: Final = (1 << 63) - 1
 """Upper limit of READDIR cookies, which pass through the kernel as signed 64-bit offsets."""
 

@@ -184,7 +184,7 @@ def test_a_confined_client_pushes_with_only_its_own_keys(tmp_path):
                 (top / name).write_text(name)
             missing = (top / "d/missing").stat().st_ino
             subprocess.run(["chown", "-R", "1000:1000", top], check=True)
-        next(c.glob(f"clients/ann/contents/data/*/{missing:016x}")).unlink()
+        next(c.glob(f"clients/ann/contents/data/*/{missing:016x}*")).unlink()
         with config_updates.locked(c) as old:
             config_updates.commit(old, clients=(old.clients[0], replace(old.clients[1], squash="root")))
         done("contents", "enable", c)

@@ -11,6 +11,7 @@ from qunfs.nfs.name_cache_waits import NAME_CACHE_TIMEOUT_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.protocol.model.operation import Credentials
+from tests.support.content_files import content_file
 from tests.support.syscalls import refused
 
 pytestmark = pytest.mark.full
@@ -194,7 +195,7 @@ def believing(mounter, namespace):
 
 
 def contents_of(mount, name):
-    return mount.contents / "data" / f"{name & 0xFF:02x}" / f"{name:016x}"
+    return content_file(mount.contents, name)
 
 
 @pytest.mark.parametrize("ask", [lambda path: path.stat(), lambda path: path.open(), lambda path: os.truncate(path, 0)])

@@ -50,7 +50,8 @@ def wrong_changes() -> list[Any]:
     odd: list[tuple[int, Any]] = [(at, other) for at in range(9) for other in (1.0, "1", (1,), {})]
     odd += [(at, other) for at in (0, 1, 2, 3, 4, 5, 8) for other in (b"1", False)]
     odd += [(at, True) for at in (0, 1, 2, 3, 7, 8)] + [(6, None), (6, 0), (6, 1), (7, 1)]
-    return [(*none[:at], other, *none[at + 1 :]) for at, other in odd] + [none[1:], (*none, None)]
+    odd += [(9, other) for other in (None, True, 1.0, b"1")]
+    return [(*none[:at], other, *none[at + 1 :]) for at, other in odd] + [none[1:], (*none, 1, 1)]
 
 
 @pytest.fixture

@@ -15,6 +15,7 @@ from qunfs import cluster
 from qunfs.client.vfs.journal import NAME, JournalFile
 from qunfs.host import mounts, processes
 from tests.support.clusters import running
+from tests.support.content_files import content_file
 from tests.support.fuse_mounts import REPOSITORY, is_mounted
 from tests.support.lingering import OBSERVES
 from tests.support.programs import eventually, said, skip_without_fuse, stopped
@@ -118,7 +119,7 @@ class WriteBackMount:
 
     def contents_of(self, path: Path) -> Path:
         obj = path.stat().st_ino
-        return self.contents / "data" / f"{obj & 0xFF:02x}" / f"{obj:016x}"
+        return content_file(self.contents, obj)
 
 
 class WriteBackCluster:

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgpack
 
-from qunfs.objects.attributes import parse_changes
+from qunfs.objects.attributes import parse_changes, with_version
 from qunfs.objects.codes import NAME_MAX, nfsstat3
 from qunfs.objects.contents import COMMIT
 from qunfs.objects.rename import EXCHANGE
@@ -83,7 +83,7 @@ def only_the_writes(member: Operation, refusal: bytes, mtime: int | None) -> Ope
         return None
     times = (new.atime, new.mtime) if found_mtime == mtime else (None, found_mtime)
     changes = (None, None, None, new.size, times[0], times[1], new.wrote, new.store, new.generation)
-    return with_packed_argument(member, pack([changes, found_ctime, *argument[2:]]), 0)
+    return with_packed_argument(member, pack([with_version(changes, new.version), found_ctime, *argument[2:]]), 0)
 
 
 def sets_rights(member: Operation) -> bool:

@@ -11,7 +11,7 @@ import msgpack
 from qunfs.client.delegation.conflicts import with_packed_argument
 from qunfs.client.delegation.object_copies import Copies
 from qunfs.client.delegation.write_back_queue import Entry
-from qunfs.objects.attributes import Changes, parse_changes
+from qunfs.objects.attributes import Changes, parse_changes, with_version
 from qunfs.objects.ids import type_of
 from qunfs.objects.naming import CREATE
 from qunfs.objects.state import ATTRIBUTES_ROW, DIRECTORY_ROW, Attributes, unpack_attributes
@@ -61,6 +61,7 @@ def _as_create(first: Entry, other: Operation, end: Attributes) -> Entry:
     # The replicas need the umask in the mode's upper half if the directory's default ACL has changed meanwhile.
     mode = early.mode if late.mode is None and (early.mode or 0) > 0xFFFF else end.mode
     changes = (mode, uid, gid, end.size, end.atime, end.mtime, False, end.store or None, None)
+    changes = with_version(changes, late.version or early.version)
     member = with_packed_argument(first.member, pack((where, name, obj, changes, end.ctime - first.member.client_time)))
     return Entry(member, first.fresh, b"", first.since, first.load)
 
@@ -109,7 +110,7 @@ def _may_go_with_writes(changes: Changes) -> bool:
 def _joined(early: Changes, late: Changes, end: Attributes) -> tuple[object, ...]:
     """Return the changes that set every attribute that either update set, each to its final value."""
     wrote, commit = early.wrote or late.wrote, late if late.wrote else early
-    return (
+    changes = (
         None if early.mode is None and late.mode is None else end.mode,
         None if early.uid is None and late.uid is None else end.uid,
         None if early.gid is None and late.gid is None else end.gid,
@@ -118,5 +119,6 @@ def _joined(early: Changes, late: Changes, end: Attributes) -> tuple[object, ...
         None if early.mtime is None and late.mtime is None and not wrote else end.mtime,
         wrote,
         commit.store,
-        commit.generation,
+        (early if early.wrote else commit).generation,
     )
+    return with_version(changes, commit.version)

@@ -80,6 +80,8 @@ class QuClient(ClientNetworkDriver[Client]):
         self._greeted = [OLDEST] * cluster.n
         """The protocol version that each server announced when it last connected.  Our cluster.toml may be newer."""
         self._to_ask, self._must_ask = set[int](), trio.Event()
+        self.protocol = OLDEST
+        """The protocol in which this client sends its operations."""
         self._use_limits()
         client.report_overtaking_to(self._log_overtaking)
 
@@ -356,6 +358,7 @@ class QuClient(ClientNetworkDriver[Client]):
             mask_of([server for server, greeted in enumerate(self._greeted) if greeted >= protocol])
         ):
             protocol -= 1
+        self.protocol = protocol
         self._client.use_limits(limits if protocol == limits.protocol else replace(limits, protocol=protocol))
 
     def _why_waiting(self, now: float, /) -> str:

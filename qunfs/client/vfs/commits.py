@@ -208,7 +208,6 @@ class ContentsBackend(ABC):
             atime=self._files.atime(file.object),
             wrote=True,
             store=self._store.identity,
-            generation=file.known.generation,
         )
 
     async def _send_granted(self, file: OpenFile, new: sattr3, who: Credentials) -> None:

@@ -5,13 +5,14 @@
     FOLDER/store           the store's UUID; also locked to keep a second mount out
     FOLDER/cluster.id      the cluster that owns the folder: see store_ownership.py
     FOLDER/power.json      the record of power cuts: see power_cuts.py
-    FOLDER/outdated.json   in a copy, the files that have changed elsewhere: see outdated_contents.py
+    FOLDER/outdated.json   in a copy, the files that an earlier release has found to be outdated
     FOLDER/unsaved         replicated files with writes only in memory: see write_errors.py
-    FOLDER/data/XX/ID      the data of object ID (16 hexadecimal digits); XX is its last two digits
+    FOLDER/data/XX/ID.B-V  the data of object ID, whose last two digits are XX: see content_versions.py for B and V
     FOLDER/spare/removed-N the data of a removed object that the kernel may still read, or that is not yet freed
 
 A content file and its attributes (the *attribute object* on the replicas) are on different disks, so they can disagree
-after a crash.  :func:`compare` decides which is right, using three pieces of metadata on the content file:
+after a crash.  :func:`compare` decides which is right.  It uses the versions, and three pieces of metadata on the
+content file:
 
 * The sticky bit is the *dirty mark*.  It means that the file has uncommitted changes that its size does not reveal. It
   is set before the first such write and cleared after the SETATTR, so the next open detects a crash in between.
@@ -29,6 +30,7 @@ power cut would expose one object's bytes in another.
 import contextlib
 import errno
 import fcntl
+import json
 import logging
 import os
 import stat
@@ -41,18 +43,13 @@ from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
 
-import trio
-
-from qunfs.base.paths import OwnerRights, chown_remedy, pinned
-from qunfs.client.driver.wall_clock import WALL
+from qunfs.base.paths import OwnerRights, chown_remedy, pinned, read_small
 from qunfs.client.vfs.background_free import BackgroundFreer
-from qunfs.client.vfs.outdated_contents import OutdatedContents
+from qunfs.client.vfs.content_index import ContentIndex
+from qunfs.client.vfs.content_versions import NO_VERSION, ContentName, number_of
 from qunfs.client.vfs.power_cuts import PowerCuts, SyncTracker, forget_appends, true_size
-from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
-from qunfs.objects.ids import is_file
-from qunfs.protocol.model.errors import LocalError, OperationRefused
-from qunfs.protocol.model.operation import Credentials
+from qunfs.protocol.model.errors import LocalError
 
 _log = logging.getLogger(__name__)
 
@@ -71,7 +68,7 @@ Earlier releases reused content files, so a stamp may be that of another object.
 
 _TIMESTAMP_SLACK_NS: Final = 10_000_000
 """Maximum amount by which a content file's mtime may be later than the time sent to the replicas for that write."""
-_QUERIES_AT_ONCE: Final = 32
+_OUTDATED_BYTES_MAX: Final = 1 << 30
 
 
 class FolderInUse(LocalError):
@@ -115,8 +112,9 @@ class ContentStore:
             self.freeing: Final = BackgroundFreer()
             self._was_read_only = False
             self.cuts: Final = PowerCuts(self.pinned)
-            self.outdated: Final = OutdatedContents(self.pinned, self.cuts)
-            self.syncing: Final = SyncTracker(self.pinned, self._path, self.cuts, self.outdated.save)
+            self._outdated = _read_outdated(self.pinned / "outdated.json")
+            self.index: Final = ContentIndex(self._data)
+            self.syncing: Final = SyncTracker(self.pinned, self.index, self.cuts)
             stack.callback(self.syncing.close)
             self._descriptors = stack.pop_all()
 
@@ -127,43 +125,19 @@ class ContentStore:
             with self.freeing.running():
                 yield
 
-    async def find_outdated(self, service: MetadataService) -> None:
-        """List the outdated files of a new copy, or else check those already listed.  Call this before any update."""
-        began, who, is_new = WALL.now(), Credentials(os.getuid(), os.getgid()), self.outdated.unchecked is not None
-        if is_new:
-            _log.info("%s has been copied or restored: comparing its files with the replicas", self.folder)
-        names = (path.name for path in self.pinned.glob("data/??/" + "[0-9a-f]" * 16))
-        objects = filter(is_file, (int(name, 16) for name in names) if is_new else list(self.outdated.listed))
+    def is_outdated(self, told: fattr3, contents: os.stat_result) -> bool:
+        """Return whether a file has been changed through another copy of the folder, or through a later state of it."""
+        name = self.index.name(told.fileid)
+        if not name.includes(told.generation):
+            return not self.cuts.excusing(told.generation, contents)
+        listed = None if name.version else self._outdated.get(told.fileid)
+        return listed is not None and told.ctime > listed[0] and contents.st_mtime_ns <= listed[1]
 
-        async def work() -> None:
-            for obj in objects:
-                with suppress(OperationRefused):  # It lies outside this client's volume.
-                    told = (await service.getattr(who, obj)).obj_attributes
-                    if told is None or not self.is_outdated(told):
-                        self.outdated.forget(obj)
-
-        async with trio.open_nursery() as nursery:
-            for _ in range(_QUERIES_AT_ONCE if is_new or self.outdated.listed else 0):
-                nursery.start_soon(work)
-        if is_new:
-            self.outdated.note_checked(began)
-        if count := len(self.outdated.listed):
-            _log.warning("%s is an old copy: %d files have changed since; qunfs fsck lists them", self.folder, count)
-
-    def is_outdated(self, told: fattr3) -> bool:
-        """Return whether a file has a content file here, but has been changed through another copy of the folder."""
-        if self.outdated.may_include(told) and told.store in (b"", self.identity):
-            with suppress(OSError):  # Opening the file will report the error.
-                status = os.lstat(self._path(told.fileid))
-                return self.outdated.includes(told, status, is_cut(status))
-        return False
-
-    def note_new_mtime(self, obj: int) -> None:
-        """Record that this mount has just set a file's mtime without a write, which could look like one elsewhere."""
-        with suppress(OSError):  # An empty file may have no content file.
-            status, now = os.lstat(self._path(obj)), WALL.now()
-            if now > status.st_mtime_ns and not self.outdated.is_listed(obj, status):
-                os.utime(self._path(obj), ns=(now, now), follow_symlinks=False)
+    def rename(self, obj: int, name: ContentName) -> None:
+        """Put versions into the name of an object's content file, if it has one."""
+        if self.freeing.with_room(self.index.rename, obj, name):
+            self.syncing.changed(obj)
+            self.syncing.changed(self.index.directory(obj))
 
     def _take_lock(self, folder: Path) -> None:
         try:
@@ -188,16 +162,18 @@ class ContentStore:
             raise LocalError(f"{folder / 'store'} does not hold a UUID: restore it, or use another folder") from error
 
     def _path(self, obj: int) -> str:
-        return self._aside.get(obj) or f"{self._data}/{obj & 0xFF:02x}/{obj:016x}"
+        return self._aside.get(obj) or self.index.path(obj)
 
-    def open(self, obj: int) -> int | None:
+    def open(self, obj: int, told: fattr3 | None = None) -> int | None:
         """Open an object's content file and return the descriptor, or None if the file does not exist.
 
-        On a read-only disk the descriptor is read-only (see :func:`is_writable`).
+        The attributes ``told`` decide between several files.  On a read-only disk the descriptor is read-only (see
+        :func:`is_writable`).
         """
-        path = self._path(obj)
         try:
-            return os.open(path, _OPEN_FLAGS)
+            if told is not None:
+                self.index.choose(obj, told.generation)
+            return os.open(self._path(obj), _OPEN_FLAGS)
         except FileNotFoundError:
             return None
         except PermissionError as error:
@@ -208,7 +184,7 @@ class ContentStore:
             if error.errno != errno.EROFS:
                 raise
             self._was_read_only = True
-            return os.open(path, _READ_FLAGS)
+            return os.open(self._path(obj), _READ_FLAGS)
 
     def reads_only(self, fd: int) -> bool:
         """Return whether a descriptor from :meth:`open` is read-only."""
@@ -216,7 +192,7 @@ class ContentStore:
 
     def has(self, obj: int) -> bool:
         """Return whether the object has a content file in this folder."""
-        return os.path.lexists(self._path(obj))
+        return obj in self._aside or self.index.has(obj)
 
     def used(self, obj: int) -> int | None:
         """Return the disk usage of an object's content file in bytes, or None if lstat(2) fails."""
@@ -225,21 +201,22 @@ class ContentStore:
         except OSError:
             return None
 
-    def create(self, obj: int) -> int:
-        """Open an object's content file, creating it if necessary."""
-        path = self._path(obj)
-        self.syncing.changed(path.rpartition("/")[0])
-        return self.freeing.with_room(self._create, path)
+    def create(self, obj: int, name: ContentName = NO_VERSION) -> int:
+        """Open an object's content file, creating it under ``name`` if necessary."""
+        self.syncing.changed(self.index.directory(obj))
+        return self.freeing.with_room(self._create, obj, name)
 
-    def _create(self, path: str) -> int:
+    def _create(self, obj: int, name: ContentName) -> int:
         with self.as_owner:
+            if obj in self._aside:
+                return os.open(self._aside[obj], _OPEN_FLAGS | os.O_CREAT, _PLAIN_MODE)
             try:
-                return os.open(path, _OPEN_FLAGS | os.O_CREAT, _PLAIN_MODE)
+                return self.index.create(obj, name, _OPEN_FLAGS, _PLAIN_MODE)
             except FileNotFoundError:
                 with contextlib.suppress(FileExistsError):
-                    os.mkdir(os.path.dirname(path), mode=0o700)
+                    os.mkdir(self.index.directory(obj), mode=0o700)
                 self.syncing.changed(self._data)
-                return os.open(path, _OPEN_FLAGS | os.O_CREAT, _PLAIN_MODE)
+                return self.index.create(obj, name, _OPEN_FLAGS, _PLAIN_MODE)
 
     async def sync(self, obj: int) -> None:
         """Sync the content file of an object that is not open, and record the synced size in its stamp xattr."""
@@ -261,6 +238,7 @@ class ContentStore:
             with contextlib.suppress(OSError):  # The file does not exist, or else stays in data/.
                 os.rename(self._path(obj), aside)
                 self._aside[obj] = aside
+                self.index.forget(obj)
 
     def discard(self, obj: int) -> None:
         """Delete an object's contents, and leave the unlinking to the freeing thread."""
@@ -278,6 +256,7 @@ class ContentStore:
             with contextlib.suppress(OSError):  # The file does not exist, or descriptors have run out.
                 afterwards.callback(self.freeing.later, os.close, os.open(path, os.O_PATH | os.O_CLOEXEC))
             _unlink(path)
+        self.index.forget(obj)
 
     def _delete_leftovers(self) -> None:
         """Delete the files that an earlier mount has left in ``spare/``."""
@@ -291,8 +270,20 @@ class ContentStore:
 
     def close(self) -> None:
         """Release the folder's lock, so that another mount can use it."""
-        with self._descriptors:
-            self.syncing.renew_end()
+        self._descriptors.close()
+
+
+def _read_outdated(path: Path) -> dict[int, tuple[int, int]]:
+    """Map each file in ``outdated.json`` to the last ctime at which it was current, and its content file's mtime."""
+    try:
+        files = json.loads(read_small(path, _OUTDATED_BYTES_MAX))["files"]
+        return {int(obj): (int(ctime), int(mtime)) for obj, ctime, mtime in files}
+    except FileNotFoundError:
+        return {}
+    except (OSError, ValueError, TypeError, LookupError) as error:
+        raise LocalError(
+            f"{path.resolve()} cannot be read ({error}): repair it, or remove it to trust all contents"
+        ) from error
 
 
 def _rights_to_create(folder: Path) -> contextlib.AbstractContextManager[None]:
@@ -422,7 +413,7 @@ class ContentState(Enum):
     BEHIND = auto()
     """The file still has a tail that was truncated away, or is still marked dirty for a change that was committed."""
     SHORTENED = auto()
-    """A power cut has lost the end of the file, which was never synced."""
+    """A power cut has lost committed changes that were never synced, usually the end of the file."""
     DAMAGED = auto()
     """The file is too short or missing, and no crash explains it."""
     OUTDATED = auto()
@@ -438,11 +429,28 @@ def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[ContentS
         if told.size == 0:
             return ContentState.AS_TOLD, 0
         # If the file's creation had reached the disk, it was deleted later and the replicas have lost that update.
-        is_unsaved = any(span.saved <= told.ctime + _TIMESTAMP_SLACK_NS for span in store.cuts.striking(told))
+        cuts = store.cuts.excusing(told.generation) if number_of(told.generation) else store.cuts.striking(told)
+        is_unsaved = any(span.saved <= told.ctime + _TIMESTAMP_SLACK_NS for span in cuts)
         return ContentState.SHORTENED if is_unsaved else ContentState.DAMAGED, 0
-    status = os.fstat(fd)
-    if store.outdated.includes(told, status, is_cut(status)):
+    status, name = os.fstat(fd), store.index.name(told.fileid)
+    is_older = not name.includes(told.generation)
+    if is_older and told.size == 0:  # Whatever else the folder has missed, the file is empty now.
+        return ContentState.BEHIND, 0
+    if store.is_outdated(told, status):
         return ContentState.OUTDATED, status.st_size
+    found, size = _compare_sizes(store, told, fd, status)
+    if name.is_at(told.generation) or (found is ContentState.DAMAGED and is_older):
+        return found, size
+    if is_older:
+        return found if found is ContentState.AHEAD else ContentState.SHORTENED, size
+    # The mount may have been killed after it had renamed the file for a truncation, which then never happened.
+    if is_cut(status) and name.base == told.generation and status.st_size == told.size:
+        return ContentState.BEHIND, size
+    return ContentState.AHEAD, status.st_size if found is ContentState.BEHIND else size
+
+
+def _compare_sizes(store: ContentStore, told: fattr3, fd: int, status: os.stat_result) -> tuple[ContentState, int]:
+    """Compare a content file that is not outdated with the replicas' attributes, by its size, marks and stamp."""
     size, is_affected = status.st_size, bool(store.cuts.striking(told, status))
     if is_cut(status) and size >= told.size and not (is_affected and 0 < told.size < size):
         return ContentState.BEHIND, told.size
@@ -481,7 +489,7 @@ def as_left(store: ContentStore, told: fattr3) -> fattr3:
     fd = None
     with suppress(OSError):  # Opening the file will report the error.
         try:
-            fd = store.open(told.fileid)
+            fd = store.open(told.fileid, told)
             found, size = compare(store, told, fd)
             if found is ContentState.SHORTENED or (
                 found is ContentState.AHEAD and fd is not None and store.cuts.striking(told, os.fstat(fd))

@@ -290,13 +290,6 @@ class FileTable:
         """Discard the locally recorded access time, because a SETATTR is setting one explicitly."""
         self.inodes.use(obj).atime = None
 
-    def note_new_mtime(self, attributes: fattr3 | None) -> None:
-        """Record that this front end has set a file's mtime other than by committing writes."""
-        if attributes is not None and self._contents.outdated.may_include(attributes) and is_file(attributes.fileid):
-            self._contents.note_new_mtime(attributes.fileid)
-            # A queued update gets the time of its arrival.
-            self.write_back.afterwards(attributes.fileid, partial(self._contents.note_new_mtime, attributes.fileid))
-
     def accessed(self, attributes: fattr3) -> None:
         """Update the local access time after a read of a file, directory or symlink, following the relatime rule."""
         now_ns = self.now_ns()
@@ -315,7 +308,7 @@ class FileTable:
             return
         is_newly_removed = not file.removed
         file.note_removal(is_unreported=False)
-        fd = self._contents.open(obj) if is_newly_removed and not file.local.loaded else None
+        fd = self._contents.open(obj, attributes) if is_newly_removed and not file.local.loaded else None
         file.remove(attributes, partial(self._has_contents, file), fd)
         if is_newly_removed and not attributes.nlink:
             self.write_back.afterwards(obj, file.confirm_removal)

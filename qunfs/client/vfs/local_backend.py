@@ -32,6 +32,7 @@ from qunfs.client.vfs.content_store import (
     unmark,
     write_all,
 )
+from qunfs.client.vfs.content_versions import ContentName, run_of
 from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.open_file import Handle, OpenFile
@@ -41,11 +42,13 @@ from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import SETATTR3res, fattr3, nfsstat3, sattr3
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
+from qunfs.protocol.model.protocol_numbers import CONTENT_VERSIONS
 
 log = logging.getLogger(__name__)
 
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
-_LEFT_ALONE: Final = (ContentState.AS_TOLD, ContentState.DAMAGED, ContentState.OUTDATED)
+_UNUSABLE: Final = (ContentState.DAMAGED, ContentState.OUTDATED)
+_LEFT_ALONE: Final = (ContentState.AS_TOLD, *_UNUSABLE)
 
 
 class LocalContents(ContentsBackend):
@@ -91,10 +94,9 @@ class LocalContents(ContentsBackend):
             fd, found = self._open_contents(file) if self._files.is_here(file.known) else _elsewhere(file)
             _require_whole(file, fd, found, kept)
             if fd is not None and found is ContentState.OUTDATED:
-                self._store.outdated.forget(file.object)
-                self._store.note_new_mtime(file.object)
+                os.utime(fd)  # This ends an entry in outdated.json.
                 found = ContentState.AHEAD
-            file.local.fd = fd
+            self._use(file, fd)
             file.local.loaded = True
             if fd is not None:
                 file.local.marked = found is not ContentState.AS_TOLD and is_marked(os.fstat(fd))
@@ -104,12 +106,27 @@ class LocalContents(ContentsBackend):
             elif fd is not None and found in (ContentState.AHEAD, ContentState.DAMAGED):
                 await self._commit_recovered_writes(file, os.fstat(fd))
 
+    def _use(self, file: OpenFile, fd: int | None) -> None:
+        """Make a descriptor the file's contents, which count as made from the replicas' version from now on."""
+        name, committed = self._store.index.name(file.object), file.known.generation
+        file.local.fd, file.local.named = fd, None
+        file.local.name = name if name.includes(committed) else ContentName.of(committed)
+
     def _open_contents(self, file: OpenFile) -> tuple[int | None, ContentState]:
         """Open the content file and compare it with the replicas' attributes.
 
         An interrupted truncation is finished here, so the result is BEHIND only on a read-only disk.
         """
-        fd, known = self._store.open(file.object), file.known
+        fd, found = self._open_listed(file)
+        if found in _UNUSABLE:  # The user may have restored the file since its directory was listed.
+            if fd is not None:
+                os.close(fd)
+            self._store.index.list_again(file.object)
+            fd, found = self._open_listed(file)
+        return fd, found
+
+    def _open_listed(self, file: OpenFile) -> tuple[int | None, ContentState]:
+        fd, known = self._store.open(file.object, file.known), file.known
         try:
             found, size = compare(self._store, known, fd)
             if fd is None or found in _LEFT_ALONE or not is_writable(fd):
@@ -126,6 +143,8 @@ class LocalContents(ContentsBackend):
                 if size < status.st_size:
                     log.warning("object %x: an earlier mount ended during a truncation; finishing it now", file.object)
                     shorten(fd, file.object, size, known.ctime)
+                if not self._store.index.name(file.object).is_at(known.generation):
+                    self._store.rename(file.object, ContentName.of(known.generation))
                 unmark(fd)
                 found = ContentState.AS_TOLD
         except BaseException:
@@ -137,12 +156,8 @@ class LocalContents(ContentsBackend):
     async def _commit_surviving_size(self, file: OpenFile) -> None:
         """Commit the smaller size that a power cut has left, keeping the file's mode and mtime."""
         known, size = file.known, size_of(file.local.fd)
-        log.warning(
-            "object %x: a power cut has lost its last %d bytes, which were not synced; it has %d now",
-            file.object,
-            known.size - size,
-            size,
-        )
+        lost = f"its last {known.size - size} bytes" if size < known.size else "its last writes"
+        log.warning("object %x: a power cut has lost %s, which were not synced; it has %d now", file.object, lost, size)
         new = sattr3(mode=known.mode, size=size, mtime=known.mtime, wrote=True, store=self._store.identity)
         with self._mending(file, "size"):
             await self.send(file, new, file.owner, known.ctime)
@@ -164,7 +179,7 @@ class LocalContents(ContentsBackend):
         file.local.mending = True
         try:
             yield
-        except (StatusError, OperationRefused) as error:  # This mount serves its local data, and retries later.
+        except (StatusError, OperationRefused, OSError) as error:  # This mount serves its data, and retries later.
             log.warning("object %x: recording its %s failed with %s", file.object, what, error)
         finally:
             file.local.mending = False
@@ -174,6 +189,8 @@ class LocalContents(ContentsBackend):
         if created is not None:
             file.local.is_new = not file.local.loaded
             file.local.loaded = True
+        elif file.known.store == self._store.identity:
+            _require_current(file)
 
     # --- reading and writing ------------------------------------------------------------------------------------------
 
@@ -182,6 +199,7 @@ class LocalContents(ContentsBackend):
         self._files.require_here(file)
         if file.local.fd is None or not self._files.is_here(file.known):
             return b""
+        _require_current(file)
         if file.local.cutting:  # The new size may be visible before the thread has truncated the file.
             size = min(size, max(0, file.size - offset))
         try:
@@ -217,6 +235,7 @@ class LocalContents(ContentsBackend):
     def _write(self, handle: Handle, offset: int, data: bytes, appends: bool) -> int:
         file, size = handle.file, len(data)
         self._files.require_here(file, to_change=True)
+        _require_current(file)
         try:
             is_new, fd = file.local.is_new, self._descriptor(file)
             end = 0 if is_new else end_of(fd)
@@ -248,13 +267,14 @@ class LocalContents(ContentsBackend):
         if file.local.reads_only or (file.local.fd is None and not file.local.loaded):
             self._open_to_change(file, kept)
         if file.local.fd is None:
-            file.local.fd = self._store.create(file.object)
+            self._use(file, self._store.create(file.object, ContentName.of(file.known.generation)))
             file.local.is_new = False
             if file.removed:
                 self._files.detach(file.object)
         file.local.loaded = True
         if not file.removed:
             self._syncing.changed(file.object)
+        assert file.local.fd is not None
         return file.local.fd
 
     def _open_to_change(self, file: OpenFile, kept: int | None) -> None:
@@ -267,7 +287,8 @@ class LocalContents(ContentsBackend):
         if not file.local.loaded:
             _require_whole(file, fd, found, kept)
         file.local.close()
-        file.local.fd, file.local.reads_only, file.local.cut = fd, False, False
+        self._use(file, fd)
+        file.local.reads_only = file.local.cut = False
         file.local.marked = fd is not None and found is not ContentState.AS_TOLD and is_marked(os.fstat(fd))
 
     # --- committing and truncating ------------------------------------------------------------------------------------
@@ -279,31 +300,66 @@ class LocalContents(ContentsBackend):
         if new.wrote and file.local.rewritten:
             file.local.rewritten = False
             self._syncing.soon(file.object)
-        if file.dirty and file.local.fd is not None:  # A later mtime on the replicas then shows a write elsewhere.
-            with suppress(OSError):
-                os.utime(file.local.fd, ns=(file.mtime, file.mtime))
-        setattr_, written = partial(self._setattr, file, new, who, guard), file.mtime
-        # Truncating the content file afterwards cannot be undone, so a shrinking SETATTR must not stay queued.
-        shrinks = new.size is not None and new.size < file.known.size
-        result = await (self._files.write_back.for_good(file.object, setattr_) if shrinks else setattr_())
+        while True:
+            before, committed = file.local.name, file.known.generation
+            result = await self._send_version(file, new, who, guard)
+            after = result.obj_wcc.after
+            if result.status is not nfsstat3.NFS3ERR_REMOTE or after is None or after.generation == committed:
+                break
+            # An earlier commit from this folder may have arrived late.  Emptying a file overrides any other.
+            if not (_empties(new) or (after.store == self._store.identity and before.includes(after.generation))):
+                break
+            self._files.learn(after, asked)
+            if file.known.generation == committed:
+                break
         if self._files.outlives(file, result.status):
             return
         if result.status == nfsstat3.NFS3ERR_REMOTE and file.dirty and file.local.appended_from is None:
-            log.error("object %x: its contents are now in another store; the writes made here are lost", file.object)
+            log.error("object %x: another folder has replaced its contents; the writes made here are lost", file.object)
         self._files.learn(result.obj_wcc.after, asked)
         self._files.check(result.status, file.object)
         file.local.commit_in_doubt = file.known.size != new.size
-        if file.known.mtime != written:
-            self._files.note_new_mtime(file.known)
 
-    async def _setattr(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None) -> SETATTR3res:
-        """Send a SETATTR.  In a copy of a folder, tag the file for the original, unless the caller sets the atime."""
-        if self._store.outdated.is_copy and new.atime in (None, atime := self._files.atime(file.object)):
-            tagged = self._store.outdated.tagged(file.known, None if new.atime is None else atime)
-            result = await self._service.setattr(who, file.object, new._replace(atime=tagged), guard)
-            if result.status is not nfsstat3.NFS3ERR_PERM:  # Only the owner's truncation may set the atime.
-                return result
-        return await self._service.setattr(who, file.object, new, guard)
+    async def _send_version(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None) -> SETATTR3res:
+        """Send a SETATTR that gives the file a new version, on condition that it still has the one known here."""
+        before, was_outdated = file.local.name, file.is_outdated
+        if was_outdated and not _empties(new):
+            return SETATTR3res(nfsstat3.NFS3ERR_REMOTE)
+        version = self._raise_version(file, empties=_empties(new))
+        file.local.named = None
+        new = new._replace(generation=None if _empties(new) and not version else file.known.generation)
+        setattr_ = partial(self._service.setattr, who, file.object, new, guard, version)
+        # Truncating the content file afterwards cannot be undone, so a shrinking SETATTR must not stay queued.
+        shrinks = new.size is not None and new.size < file.known.size
+        result = await (self._files.write_back.for_good(file.object, setattr_) if shrinks else setattr_())
+        if result.status is nfsstat3.NFS3_OK:
+            if was_outdated:
+                file.local.name = ContentName.of(version)
+        elif file.local.fd is not None and not file.removed and file.local.name != before:
+            file.local.name = before
+            with suppress(OSError):  # The next open then commits the file again.
+                self._store.rename(file.object, before)
+        return result
+
+    def _raise_version(self, file: OpenFile, *, empties: bool = False, synced: bool = False) -> int:
+        """Return a version for the next commit, after putting it into the content file's name.
+
+        Return 0 if the cluster's protocol has no versions.
+        """
+        local, committed, client = file.local, file.known.generation, self._files.write_back.client
+        if client is not None and client.protocol < CONTENT_VERSIONS:
+            return 0
+        if local.named == file.changes and not empties:
+            return local.name.version
+        version = self._store.cuts.run.next_version(local.name.version, committed, synced=synced)
+        if local.fd is not None and not (file.removed or file.is_outdated):
+            is_queued = run_of(committed) == run_of(version) and self._files.write_back.is_unsent(file.object)
+            name = ContentName(min(local.name.base, committed) if is_queued else committed, version)
+            # A full disk must not prevent the emptying of a file, which is valid under any older name.
+            with suppress(*[OSError] * empties):
+                self._store.rename(file.object, name)
+            local.name, local.named = name, file.changes
+        return version
 
     async def sync(self, file: OpenFile) -> None:
         fd, ctime = file.local.fd, file.known.ctime
@@ -311,8 +367,12 @@ class LocalContents(ContentsBackend):
             return
         size = size_of(fd)
         try:
+            if file.dirty:  # The name must be on the disk before the replicas hear that this version is.
+                self._raise_version(file, synced=True)
+            named, file.local.named = file.local.named, None
             await self._syncing.sync(file.object, fd)
             self._errors.require_saved(file.object)
+            file.local.named = named
         except OSError as error:
             name_contents(error, file)
             if self.on_lost_writes is not None:  # NFS clients then resend their writes.
@@ -338,16 +398,16 @@ class LocalContents(ContentsBackend):
         if size > 0:
             self._files.require_here(file, to_change=True)
             await self.load(file, kept=size)
+            _require_current(file)
         async with file.lock:
             if not self._files.is_here(file.known):
                 file.lose_contents()
                 self._store.discard(file.object)  # Any content file here predates the other client's takeover.
-            if size == 0 and not file.local.loaded and self._store.is_outdated(file.known):
+            if size == 0 and not file.local.loaded and self._has_outdated_contents(file):
                 # The old bytes must be neither committed nor opened, even if the truncation is refused.
                 await self._send_size(file, new, who, 0, granted, guard)
                 file.lose_contents()
                 self._store.discard(file.object)
-                self._store.outdated.forget(file.object)
                 return
             if size == 0 and file.local.loaded and file.local.fd is None:
                 fd, before = None, 0
@@ -379,10 +439,23 @@ class LocalContents(ContentsBackend):
                 # There is no descriptor if the contents are on another client's disk.
                 if file.local.fd is not None and size < before:
                     await self._cut(file, file.local.fd, size, who)
+            if size == 0 and file.local.fd is not None and not file.removed:
+                with suppress(OSError):  # The next commit renames it.
+                    self._store.rename(file.object, file.local.name)
             file.settle(changes)
             if 0 < size < before:  # Sync, because after a power cut a lost truncation would look like a lost rewrite.
                 with suppress(OSError):  # The truncation has succeeded, and the next fsync reports the error.
                     await self.sync(file)
+
+    def _has_outdated_contents(self, file: OpenFile) -> bool:
+        """Return whether the folder has old bytes of a file that is not loaded."""
+        fd = self._store.open(file.object, file.known)
+        if fd is None:
+            return False
+        try:
+            return self._store.is_outdated(file.known, os.fstat(fd))
+        finally:
+            os.close(fd)
 
     async def _commit_before_shrinking(self, file: OpenFile, size: int) -> None:
         """Commit pending writes before shrinking, since recovery could not tell them from the truncated tail."""
@@ -390,7 +463,7 @@ class LocalContents(ContentsBackend):
             file.note_change(file.owner, self._files.now_ns())
         if file.dirty:
             await self.sync_before_growing(file)
-        with suppress(StatusError):  # The truncation may still succeed, and it supersedes those writes.
+        with suppress(StatusError, OSError):  # The truncation may still succeed, and it supersedes those writes.
             await self._send_changes(file)
 
     async def _cut(self, file: OpenFile, fd: int, size: int, who: Credentials) -> None:
@@ -403,7 +476,6 @@ class LocalContents(ContentsBackend):
             raise
         if not file.removed:
             self._syncing.changed(file.object)
-            self._files.note_new_mtime(file.known)  # The kernel has just set it by a clock that may be wrong.
         self._syncing.ends.pop(file.object, None)
         if size == 0:
             file.local.rewritten = True
@@ -415,8 +487,7 @@ class LocalContents(ContentsBackend):
         """Send the SETATTR for a resize.  If it is refused, restore the content file to its size ``before``."""
         if (new.size or 0) > file.known.size:
             await self.sync_before_growing(file)
-        generation = file.known.generation if new.size else None
-        new = new._replace(store=self._store.identity, generation=generation)
+        new = new._replace(store=self._store.identity)
         try:
             if granted:
                 await self._send_granted(file, new, who)
@@ -484,6 +555,17 @@ def _require_whole(file: OpenFile, fd: int | None, found: ContentState, kept: in
             size,
         )
     raise StatusError(nfsstat3.NFS3ERR_IO)
+
+
+def _require_current(file: OpenFile) -> None:
+    """Raise NFS3ERR_IO if the file has been changed through another copy of the folder while it was open here."""
+    if file.known.generation != file.local.name.version and file.is_outdated:
+        log.error("object %x has been changed through another copy of this contents folder: use only one", file.object)
+        raise StatusError(nfsstat3.NFS3ERR_IO)
+
+
+def _empties(new: sattr3) -> bool:
+    return new.size == 0 and not new.wrote
 
 
 def _elsewhere(file: OpenFile) -> tuple[None, ContentState]:

@@ -25,6 +25,7 @@ from qunfs.client.blocks.draft import FileDraft
 from qunfs.client.driver.wall_clock import WALL
 from qunfs.client.vfs.cheap_lock import CheapLock
 from qunfs.client.vfs.content_store import end_of, shorten, unmark
+from qunfs.client.vfs.content_versions import NO_VERSION, ContentName
 from qunfs.client.vfs.errors import StatusError
 from qunfs.nfs.types import fattr3, nfsstat3
 from qunfs.protocol.model.limits import is_misdated
@@ -43,6 +44,10 @@ class LocalState:
     fd: int | None = None
     loaded: bool = False
     """True once the contents folder has been checked.  From then on, ``fd is None`` means that there is no data."""
+    name: ContentName = NO_VERSION
+    """The versions of the open contents.  The content file's name may lag until the next commit."""
+    named: int | None = None
+    """Number of the last change that :attr:`name` covers, while no commit has been sent with that version."""
     is_new: bool = False
     """True if the file was created by an open and has no content file yet."""
     reads_only: bool = False
@@ -201,6 +206,11 @@ class OpenFile:
         if self.local.fd is not None and (self.dirty or self.removed):
             return end_of(self.local.fd)
         return self.known.size if self.replicated is None else max(self.known.size, self.replicated.draft.end)
+
+    @property
+    def is_outdated(self) -> bool:
+        """True if another copy of the contents folder has changed the file since its content file was opened here."""
+        return self.local.fd is not None and not self.removed and not self.local.name.includes(self.known.generation)
 
     @property
     def holds_data(self) -> bool:

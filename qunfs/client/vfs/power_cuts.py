@@ -2,7 +2,10 @@
 
 A running mount records in ``FOLDER/power.json`` the time of its last full sync, and an id of the kernel's page cache
 for that disk.  If the next mount finds a different cache id, writes after that time may have been lost.  Files are
-compared with the replicas only when they are used, so the time spans of past power cuts are kept.
+compared with the replicas only when they are used, so past power cuts are kept.
+
+The mount also records its run and its *mark*: the number up to which its versions are synced (content_versions.py).
+Only a version of that run above the mark can be missing from the folder because of the power cut.
 
 A power cut can also leave zeros in place of appended bytes.  For an append to a block that is already on disk, ext4
 saves the new size with its next journal commit, but the data up to half a minute later.  Such an append therefore
@@ -21,9 +24,10 @@ import struct
 import threading
 import time
 import uuid
-from collections.abc import AsyncIterator, Callable, Collection, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
 from contextlib import suppress
 from functools import partial
+from itertools import zip_longest
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
@@ -33,6 +37,8 @@ from qunfs.base.paths import give_to_owner, read_small, replacing, sync_director
 from qunfs.client.driver.nurseries import background
 from qunfs.client.driver.wall_clock import WALL
 from qunfs.client.vfs.background_free import NO_ROOM
+from qunfs.client.vfs.content_index import ContentIndex
+from qunfs.client.vfs.content_versions import Run, is_synced, number_of, run_of
 from qunfs.nfs.types import fattr3
 
 log = logging.getLogger(__name__)
@@ -43,10 +49,6 @@ _SPANS_MAX: Final = 64
 _OPEN_END: Final = (1 << 63) - 1
 _RENAMING_NS: Final = 60_000_000_000
 """Maximum time between writing ``power.json`` and renaming it into place."""
-TICK_NS: Final = 10_000_000
-"""Maximum difference between the timestamps that the kernel, this process and the replicas give to one event."""
-_FLUSH_NS: Final = 1_000_000_000
-"""Allowance for the queued updates that earlier releases sent after they had recorded a clean shutdown."""
 
 _WITNESS_NAME: Final = "user.tail"
 _WITNESS: Final = struct.Struct(">IqQH")
@@ -87,22 +89,18 @@ class PowerCutSpan(NamedTuple):
     """Time at which the folder was opened again after the power cut."""
     saved: int
     """Time up to which all creations and removals of content files have reached the disk."""
+    run: int = 0
+    """The run that lost power, or 0 if an earlier release recorded the span."""
+    mark: int = 0
+
+    def may_lack(self, version: int) -> bool:
+        """Return whether a committed version may not have reached the disk."""
+        return run_of(version) == self.run and number_of(version) > self.mark and not is_synced(version)
 
     def ended(self) -> "PowerCutSpan":
         """Return the span with an open end set to now, unless the clock is still behind after the restart."""
         now = time.time_ns()
         return self._replace(until=now) if self.until == _OPEN_END and now > max(self.since, self.saved) else self
-
-
-class CopyTimes(NamedTuple):
-    """How recent a copy of a contents folder is, in nanoseconds since the epoch."""
-
-    complete: int
-    """Time up to which it has all writes, even if the copying took long."""
-    synced: int
-    """Time of the last full sync before ``power.json`` was copied."""
-    was_unmounted: bool
-    """True if the folder was not in use, so that it has no later write."""
 
 
 def boot_id() -> str:
@@ -170,11 +168,9 @@ class PowerCuts:
         """True if the previous mount is known to have shut down cleanly."""
         self.is_new = False
         """True if there has been a power cut since the previous mount started."""
-        self.copied: CopyTimes | None = None
-        """Set if the folder may have been copied or restored since the previous mount."""
-        self.earlier_release = 0
-        """When the previous mount last synced, if it ran a release that does not look for outdated contents."""
-        self._began = WALL.now()
+        self.mark = 0
+        """The number up to which all versions are synced, as last recorded."""
+        self.run: Final = Run()
         try:
             self._read()
         except FileNotFoundError:
@@ -190,37 +186,34 @@ class PowerCuts:
         note = json.loads(read_small(self._path))
         if note["format"] != _FORMAT:
             raise ValueError("it was written by another release")
+        self.mark = int(note.get("mark", 0))
+        self.run.pass_number(self.mark)
         status = self._path.stat()
-        is_copied = note["inode"] != status.st_ino or status.st_ctime_ns > status.st_mtime_ns + _RENAMING_NS
-        is_clean = note["since"] is None
-        if "complete" in note:
-            complete, slack = int(note["complete"]) + TICK_NS, 0
-            # A restore in place may keep the inode number, but it cannot set a ctime.
-            is_touched = status.st_ctime_ns != status.st_mtime_ns or note["store"] != self._store_ctime()
-        else:
-            complete = self.earlier_release = (status.st_mtime_ns if is_clean else int(note["since"])) + TICK_NS
-            slack, is_touched = _FLUSH_NS, False
-        if is_copied or is_touched:
-            synced = complete if is_clean else int(note["since"]) + TICK_NS
-            self.copied = CopyTimes(complete, synced + slack, is_clean)
-        if is_copied:
+        # A restore in place may keep the inode number, but it cannot set a ctime.
+        if note["inode"] != status.st_ino or status.st_ctime_ns > status.st_mtime_ns + _RENAMING_NS:
             return  # The folder was copied or restored, so a power cut does not explain missing writes.
-        spans = [PowerCutSpan(*map(int, each)) for each in note["cuts"]]
+        cuts = zip_longest(note["cuts"], note.get("runs", ()), fillvalue=())
+        spans = [PowerCutSpan(*map(int, (*times, *run))) for times, run in cuts]
         self.was_left_synced = note["since"] is None
         # On btrfs, earlier releases recorded only the boot.
         is_same_boot_on_btrfs = note["cache"] == _id_in_this_boot([]) and _btrfs_id(self._path.parent) is not None
         if not self.was_left_synced and note["cache"] != self._cache and not is_same_boot_on_btrfs:
             since = int(note["since"])
-            spans.append(PowerCutSpan(since, _OPEN_END, _saved_until(self._path.parent, since)).ended())
+            saved = _saved_until(self._path.parent, since)
+            spans.append(PowerCutSpan(since, _OPEN_END, saved, int(note.get("run", 0)), self.mark).ended())
             self.is_new = True
         self.spans = spans[-_SPANS_MAX:]
 
-    def _store_ctime(self) -> int:
-        with suppress(FileNotFoundError):
-            return self._path.with_name("store").stat().st_ctime_ns
-        return 0
+    def compare_mark(self, recorded: int) -> None:
+        """Take in the mark that the replicas have for this folder.  Call this before any file is used.
 
-    def note(self, since: int | None) -> None:
+        A higher one shows that the folder was used after this state of it, so the disk has been set back to a snapshot.
+        """
+        if self.is_new and recorded > self.mark:
+            self.spans.pop()
+        self.run.pass_number(recorded)
+
+    def note(self, since: int | None, mark: int) -> None:
         """Record that writes after ``since`` may be unsynced, or a clean shutdown if it is None.  Raises OSError."""
         self.spans = [span.ended() for span in self.spans]
         try:
@@ -228,39 +221,46 @@ class PowerCuts:
                 draft.unlink(missing_ok=True)
                 with draft.open("xb") as file:
                     give_to_owner(draft)
-                    self._write(file, since)
+                    self._write(file, since, mark)
         except OSError as error:
             if error.errno not in NO_ROOM or not self._path.exists():
                 raise
-            # With the old note, a move to a larger disk would make every file that has changed since seem outdated.
+            # With the old note, a power cut would not explain the loss of this run's writes.
             with open(os.open(self._path, os.O_WRONLY | os.O_NOFOLLOW), "wb") as file:
-                self._write(file, since)
-        os.utime(self._path, follow_symlinks=False)  # The rename has made the ctime differ from the mtime.
+                self._write(file, since, mark)
         sync_directory(self._path.parent)
+        self.mark = mark
 
-    def _write(self, file: BinaryIO, since: int | None) -> None:
+    def _write(self, file: BinaryIO, since: int | None, mark: int) -> None:
         """Write and sync the note.  Spaces cover the rest of a longer one, so that one write replaces it."""
         status = os.fstat(file.fileno())
-        note = {"format": _FORMAT, "inode": status.st_ino, "cache": self._cache, "since": since, "cuts": self.spans}
-        note |= {"complete": WALL.now() if since is None else self._began, "store": self._store_ctime()}
+        note = {"format": _FORMAT, "inode": status.st_ino, "cache": self._cache, "since": since}
+        note |= {"run": self.run.id, "mark": mark}
+        note |= {"cuts": [span[:3] for span in self.spans], "runs": [span[3:] for span in self.spans]}
         file.write(json.dumps(note).ljust(status.st_size - 1).encode() + b"\n")
         file.flush()
         os.fsync(file.fileno())
 
+    def excusing(self, version: int, contents: os.stat_result | None = None) -> list[PowerCutSpan]:
+        """Return the power cut that may have lost a committed version, unless the content file was replaced since."""
+        return [span for span in self._after(contents) if span.may_lack(version)]
+
     def striking(self, told: fattr3, contents: os.stat_result | None = None) -> list[PowerCutSpan]:
         """Return the power cuts that may have affected a file: it changed shortly before, and its contents not since.
 
-        A rename moves the ctime out of the span and utimes(2) moves the mtime, so it is enough that any one timestamp
-        falls within the span.
+        Uncommitted writes have no version, so the times count too.  A rename moves the ctime out of the span and
+        utimes(2) moves the mtime, so it is enough that any one timestamp falls within the span.
         """
         times = (told.ctime, told.mtime) if contents is None else (told.ctime, told.mtime, contents.st_ctime_ns)
         return [
             span
-            for span in self.spans
-            if span.since <= told.ctime
-            and (contents is None or contents.st_ctime_ns < span.until)
-            and any(span.since <= each < span.until for each in times)
+            for span in self._after(contents)
+            if span.may_lack(told.generation)
+            or (span.since <= told.ctime and any(span.since <= each < span.until for each in times))
         ]
+
+    def _after(self, contents: os.stat_result | None) -> list[PowerCutSpan]:
+        return [span for span in self.spans if contents is None or contents.st_ctime_ns < span.until]
 
 
 def note_overwrite(fd: int, end: int, offset: int, data: bytes) -> None:
@@ -302,21 +302,12 @@ def true_size(fd: int, obj: int, size: int, cuts: PowerCuts) -> int:
 
 
 class SyncTracker:
-    """The set of unsynced files and directories in one contents folder, and the tasks that sync them.
+    """The set of unsynced files and directories in one contents folder, and the tasks that sync them."""
 
-    ``path_of`` maps an object id to the path of its content file.  ``before_note`` is called in a thread before
-    ``power.json`` is replaced, and can prevent that with an OSError.
-    """
-
-    def __init__(
-        self,
-        folder: Path,
-        path_of: Callable[[int], str],
-        cuts: PowerCuts,
-        before_note: Callable[[], None] = lambda: None,
-    ) -> None:
-        self._folder, self._path_of, self._cuts, self._before_note = folder, path_of, cuts, before_note
-        self._has_ended = False
+    def __init__(self, folder: Path, index: ContentIndex, cuts: PowerCuts) -> None:
+        self._folder, self._index, self._cuts = folder, index, cuts
+        self.publish: Callable[[int], Awaitable[None]] | None = None
+        """The function that stores each new mark on the replicas."""
         self._round = 0
         self._unsynced: dict[Part, int] = {}
         """Map from each unsynced file or directory to the number of syncs that had started before its last change."""
@@ -378,7 +369,7 @@ class SyncTracker:
             await self._run_sync_round(parts, partial(self._sync_many, parts))
 
     def _folders_of(self, obj: int) -> list[Part]:
-        folder = os.path.dirname(self._path_of(obj))
+        folder = self._index.directory(obj)
         return [each for each in (folder, os.path.dirname(folder)) if each in self._unsynced]
 
     async def _run_sync_round(self, parts: Collection[Part], work: Callable[[], None]) -> None:
@@ -404,15 +395,13 @@ class SyncTracker:
 
     def _sync_part(self, part: Part) -> bool:
         """Sync a file or directory, and return whether it is a file that has lost writes."""
-        fd = os.open(part if isinstance(part, str) else self._path_of(part), os.O_RDONLY | os.O_CLOEXEC)
+        if isinstance(part, str):
+            sync_directory(Path(part))
+            return False
+        fd = self._index.open(part, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            if isinstance(part, str):
-                os.fsync(fd)
-            else:
-                self._fsync(part, fd)
+            self._fsync(part, fd)
         except OSError:
-            if isinstance(part, str):
-                raise
             return True  # One failing file must not keep the others from being synced.
         finally:
             os.close(fd)
@@ -469,6 +458,8 @@ class SyncTracker:
         """Sync regularly and keep ``power.json`` current for the duration of the block.  Sync everything on exit."""
         with self._logging_failure():
             await trio.to_thread.run_sync(self._begin)
+            self._cuts.run.number += 1  # Every earlier state of the folder then has a lower mark.
+            await self._note(WALL.now(), self._cuts.run.number)
         try:
             async with background() as nursery:
                 nursery.start_soon(self._checkpoint_regularly)
@@ -487,27 +478,21 @@ class SyncTracker:
             # A new folder needs this sync, but its parent may be unreadable.
             with contextlib.suppress(PermissionError):
                 sync_directory(self._folder / "..")
-        self._note(WALL.now())
 
-    def _note(self, since: int | None) -> None:
-        self._before_note()
-        self._cuts.note(since)
-        self._has_ended = since is None
-
-    def renew_end(self) -> None:
-        """Record a clean shutdown again, so that a copy does not seem to lack the queued updates sent since."""
-        if self._has_ended:
-            with self._logging_failure():
-                self._note(None)
-        self._has_ended = False
+    async def _note(self, since: int | None, mark: int) -> None:
+        """Record a mark in ``power.json`` and then on the replicas, which are thus never ahead after a power cut."""
+        is_new = mark != self._cuts.mark
+        await trio.to_thread.run_sync(self._cuts.note, since, mark)
+        if is_new and self.publish is not None:
+            await self.publish(mark)
 
     async def checkpoint(self, is_last: bool = False) -> None:
         """Sync everything written so far, and record that in ``power.json``."""
-        now, parts = WALL.now(), list(self._unsynced)
-        if parts or is_last:
+        now, mark, parts = WALL.now(), self._cuts.run.number, list(self._unsynced)
+        if parts or is_last or mark != self._cuts.mark:
             with self._logging_failure():
                 await self._run_sync_round(parts, partial(self._sync_many, parts))
-                await trio.to_thread.run_sync(self._note, None if is_last else now)
+                await self._note(None if is_last else now, mark)
 
     async def _checkpoint_regularly(self) -> None:
         while True:

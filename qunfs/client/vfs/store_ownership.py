@@ -16,7 +16,6 @@ from typing import Final
 from qunfs.base.paths import OwnerRights, is_root_visiting, pinned, read_small, sync_directory
 from qunfs.client.vfs import journal, power_cuts
 from qunfs.client.vfs.content_store import ContentStore
-from qunfs.client.vfs.outdated_contents import OutdatedContents
 from qunfs.cluster import FILE_NAME, Cluster, keys, load
 from qunfs.protocol.model.errors import LocalError
 
@@ -58,7 +57,6 @@ def assign(cluster: Cluster, folder: Path) -> None:
     """Record this cluster as the owner of a folder.  The caller must hold the folder's lock.  Raises OSError."""
     keys.replace(folder / NAME, f"{cluster.identity.hex()}\n", 0o644)
     if power_cuts.is_copy(folder):  # A copied power.json is invalid, and would let the next cluster take the folder.
-        OutdatedContents(folder, power_cuts.PowerCuts(folder)).save()
         (folder / power_cuts.NAME).unlink()
     sync_directory(folder)
 

@@ -234,7 +234,6 @@ class WriteBack:
         left = [] if client is None else [entry.member for entry in client.holder.backlog.entries]
         self._unlinked: Final = {obj for update in left if update.method in _UNLINKING for obj in update.objects}
         """Objects in the previous mount's queued removals and renames, which may be sent before :meth:`recover`."""
-        self._changed: Final = {obj for update in left if update.method == "attr.setattr" for obj in update.objects}
 
     @property
     def refused(self) -> int:
@@ -364,8 +363,6 @@ class WriteBack:
         if self.client is None:
             return
         own = Credentials(os.getuid(), os.getgid())
-        for obj in self._changed if contents.outdated.is_copy else ():
-            self.afterwards(obj, partial(contents.note_new_mtime, obj))
         with trio.move_on_after(RECOVER_S), contextlib.suppress(QunfsError, OSError):  # qunfs fsck finds leftovers.
             await self.flush()
             for obj in filter(is_file, self._unlinked):

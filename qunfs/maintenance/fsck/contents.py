@@ -11,6 +11,7 @@ from itertools import chain, count
 from pathlib import Path
 from typing import Final
 
+from qunfs.client.vfs.content_index import object_of
 from qunfs.client.vfs.content_store import ContentState, ContentStore, compare, size_of
 from qunfs.client.vfs.journal import JournalFile
 from qunfs.maintenance.fsck.findings import FINDINGS_MAX, Fault, Kind, RepairStatus
@@ -19,7 +20,6 @@ from qunfs.maintenance.scan.walk import SUPERUSER, attributes_in, replies
 from qunfs.nfs.calls import query_call
 from qunfs.nfs.types import fattr3, ftype3, nfsstat3
 from qunfs.objects.codes import REPLICATED
-from qunfs.objects.ids import is_file
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import QueryUpdate
 
@@ -95,17 +95,25 @@ class ContentsCheck:
                 text = "the file's contents are now in another client's folder"
             else:
                 text = ""
-                if self._store.is_outdated(attributes):
-                    found.append(self._outdated(attributes))
+                if path == self._path(attributes):
+                    found += self._outdated(attributes)
             if text:
                 found.append(Fault(Kind.CONTENTS, obj, text=text, path=str(path)))
         return found
 
-    def _outdated(self, attributes: fattr3) -> Fault:
-        size = self._size(attributes.fileid)
+    def _path(self, attributes: fattr3) -> Path:
+        """Return the content file that a mount would use, if a restore has left several."""
+        self._store.index.choose(attributes.fileid, attributes.generation)
+        return self._folder / Path(self._store.index.path(attributes.fileid)).relative_to(self._store.pinned)
+
+    def _outdated(self, attributes: fattr3) -> list[Fault]:
+        with self._opened(attributes.fileid) as fd:
+            found, size = compare(self._store, attributes, fd)
+        if found is not ContentState.OUTDATED:
+            return []
         kind = Kind.SHORT_CONTENTS if size < attributes.size else Kind.OUTDATED_CONTENTS
         text = f"it has changed since {self._folder} was copied; to accept the old bytes: truncate -s {size} FILE"
-        return Fault(kind, attributes.fileid, text=text)
+        return [Fault(kind, attributes.fileid, text=text)]
 
     async def _missing(self, book: ScanDatabase) -> list[Fault]:
         query = "SELECT id, size FROM object WHERE state = 1 AND type = 1 AND size > 0 AND store = ?"
@@ -170,11 +178,3 @@ def _unused_path(path: Path) -> Path:
     """Return ``path`` if it does not exist, or else ``path`` with the first unused numeric suffix."""
     paths = chain([path], (path.with_name(f"{path.name}.{number}") for number in count(1)))
     return next(one for one in paths if not os.path.lexists(one))
-
-
-def object_of(folder: str, name: str) -> int | None:
-    """Return the object id that a content file is named after, or None if it is not a valid content file name."""
-    if len(name) != 16 or not set(name) <= set("0123456789abcdef"):
-        return None
-    obj = int(name, 16)
-    return obj if f"{obj & 0xFF:02x}" == folder and is_file(obj) else None

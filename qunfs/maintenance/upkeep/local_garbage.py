@@ -18,8 +18,8 @@ import trio
 
 from qunfs.client.driver.client import QuClient
 from qunfs.client.vfs import store_ownership
+from qunfs.client.vfs.content_index import object_of
 from qunfs.cluster import keys
-from qunfs.maintenance.fsck.contents import object_of
 from qunfs.maintenance.scan.walk import replies
 from qunfs.maintenance.upkeep.schedule import minute_or
 from qunfs.nfs.calls import query_call

@@ -8,7 +8,7 @@ import errno
 import os
 import time
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -17,11 +17,11 @@ import trio
 
 from qunfs.client.blocks.draft import ContentsVersion, FileDraft
 from qunfs.client.blocks.encrypted_store import EncryptedStore
+from qunfs.client.vfs.content_index import object_of
 from qunfs.client.vfs.content_store import ContentState, ContentStore, compare, read_all
 from qunfs.client.vfs.journal import JournalFile
 from qunfs.client.vfs.store_ownership import open_folder
 from qunfs.cluster.credentials import credentials_of, missing_volume
-from qunfs.maintenance.fsck.contents import object_of
 from qunfs.maintenance.fsck.findings import FINDINGS_MAX
 from qunfs.maintenance.scan.namespace_database import printable
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
@@ -161,20 +161,19 @@ class _Push:
 
     async def _work(self, objects: Iterator[int]) -> None:
         for obj in objects:
-            fd = None
             try:
-                fd = self._store.open(obj)
-                await self._move(obj, fd)
+                told = (await self._service.getattr(self._who, obj)).obj_attributes
+                if told is not None and self._may_be_here(told):
+                    with ExitStack() as stack:
+                        if (fd := self._store.open(obj, told)) is not None:
+                            stack.callback(os.close, fd)
+                        await self._move(obj, fd, told)
             except (_CannotPush, OSError, OperationRefused) as error:
                 if len(self._left) < FINDINGS_MAX:
                     self._left[obj] = str(error)
-            finally:
-                if fd is not None:
-                    os.close(fd)
 
-    async def _move(self, obj: int, fd: int | None) -> None:
-        attributes = (await self._service.getattr(self._who, obj)).obj_attributes
-        if attributes is None or not self._may_be_here(attributes) or (fd is None and not attributes.store):
+    async def _move(self, obj: int, fd: int | None, attributes: fattr3) -> None:
+        if fd is None and not attributes.store:
             return
         attributes = await self._recovered(obj, attributes, fd)
         if not self._dry_run:

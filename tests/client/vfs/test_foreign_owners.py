@@ -38,7 +38,7 @@ def owners(top):
 def test_all_that_root_stores_is_the_users(anns, folder, tmp_path):
     with closing(open_folder(anns, folder)) as store:
         os.close(store.create(OBJ))
-        store.cuts.note(None)
+        store.cuts.note(None, 0)
         (folder / "journal.new").touch(0o600)
         assert JournalFile(store.pinned).close([b"record"])
         leave_refused(store.pinned, 1)

@@ -19,6 +19,7 @@ from qunfs.client.vfs.errors import StatusError
 from qunfs.client.vfs.power_cuts import NAME, PowerCuts
 from qunfs.nfs.types import RENAME_EXCHANGE, sattr3
 from qunfs.objects.ids import ROOT
+from tests.support.content_files import content_file
 from tests.support.file_layers import ALICE, SUPERUSER, SimulatedMount
 from tests.support.programs import until
 from tests.support.served_namespace import new_core
@@ -50,7 +51,7 @@ class RebootableHost:
             self.end()
         self._number += 1
         self.store = ContentStore(self.folder)
-        self.store.cuts.note(time.time_ns() - 20_000_000)
+        self.store.cuts.note(time.time_ns() - 20_000_000, self.store.cuts.mark)
         self.m = SimulatedMount(self._core.other_client(self._number), self.store, None, has_kernel=False)
         self.m.files.now_ns = time.time_ns
         self.synced.clear()
@@ -67,13 +68,13 @@ class RebootableHost:
         self.mount()
 
     def path(self, obj):
-        return Path(self.store._path(obj)).resolve()
+        return content_file(self.folder, obj).resolve()
 
     def snapshot(self, obj):
         """What puts contents back as they are now."""
         path = self.path(obj)
         kept = shutil.copy2(path, self.folder / "kept")
-        return lambda: os.rename(kept, path)
+        return lambda: (self.path(obj).unlink(), os.rename(kept, path))
 
     async def file(self, data=OLD, name=b"f", synced=True):
         obj = await self.m.create(name)
@@ -270,9 +271,9 @@ def test_format_1_is_read(tmp_path):
     )
     note.write_text(text % note.stat().st_ino)
     cuts = PowerCuts(tmp_path)
-    assert (cuts.spans[0], cuts.spans[1][0], cuts.is_new) == ((1, 3, 2), 7, True)
-    cuts.note(None)
-    assert json.loads(note.read_text()).keys() == json.loads(text % 0).keys() | {"complete", "store"}
+    assert (cuts.spans[0], cuts.spans[1][0], cuts.is_new) == ((1, 3, 2, 0, 0), 7, True)
+    cuts.note(None, 0)
+    assert json.loads(note.read_text()).keys() == json.loads(text % 0).keys() | {"run", "mark", "runs"}
     assert PowerCuts(tmp_path).spans == cuts.spans
 
 
@@ -334,10 +335,10 @@ async def test_a_mark_that_comes_back_changes_no_attribute(machine):
     obj = await machine.file()
     handle = await machine.m.open(obj)
     await machine.m.write(handle, 0, b"x")
-    go_back = machine.snapshot(obj)
+    marked = machine.path(obj).stat().st_mode
     await machine.m.io.release(handle)
     before = (await machine.m.service.setattr(ALICE, obj, sattr3(mode=0o4755, mtime=5))).obj_wcc.after
-    go_back()
+    machine.path(obj).chmod(marked)
     machine.cut()
     assert await machine.m.get(obj) == b"x" + OLD[1:]
     assert await machine.told(obj) == before
@@ -526,7 +527,7 @@ def test_the_note_of_a_release_that_did_not_know_btrfs_shows_no_power_cut_there(
         cache = str(uuid.uuid5(uuid.NAMESPACE_OID, f"{power_cuts.boot_id()} {mounted}"))
         monkeypatch.setattr(power_cuts, "_cache_id", lambda _, cache=cache: cache)
         cuts = PowerCuts(tmp_path)
-        cuts.note(time.time_ns())
+        cuts.note(time.time_ns(), 0)
     assert cuts.is_new == (btrfs is None)
 
 

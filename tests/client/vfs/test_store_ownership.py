@@ -38,7 +38,7 @@ def second(first: Cluster, tmp_path: Path) -> Cluster:
 @pytest.fixture
 def folder(first: Cluster, tmp_path: Path) -> Path:
     with closing(open_folder(first, tmp_path / "folder")) as store:
-        store.cuts.note(None)  # Every mount leaves this note.
+        store.cuts.note(None, 0)  # Every mount leaves this note.
     return tmp_path / "folder"
 
 
@@ -95,7 +95,7 @@ def test_a_copy_that_its_own_cluster_relies_on_is_protected(first: Cluster, seco
     on_another_disk = shutil.copytree(folder, folder.with_name("moved"))
     second.contents_directory("client-1").symlink_to(on_another_disk)
     refuses(second, second.contents_directory("client-1"), "another cluster")
-    PowerCuts(on_another_disk).note(None)
+    PowerCuts(on_another_disk).note(None, 0)
     refuses(second, on_another_disk, "another cluster")
 
 

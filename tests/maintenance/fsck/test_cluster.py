@@ -30,6 +30,7 @@ from qunfs.server.disk_rows import DiskRows
 from tests.support.busy_tree import work
 from tests.support.clusters import mounted, running, started
 from tests.support.commands import reported, run_here
+from tests.support.content_files import content_file
 from tests.support.programs import qunfs
 
 pytestmark = pytest.mark.full
@@ -196,7 +197,7 @@ def test_beside_a_directory_that_cannot_be_read_nothing_gets_another_name(six: C
 
 
 def _contents(made: Cluster, obj: int) -> Path:
-    return made.contents_directory("client-1") / "data" / f"{obj & 0xFF:02x}" / f"{obj:016x}"
+    return content_file(made.contents_directory("client-1"), obj)
 
 
 def test_a_cycle_of_a_malevolent_client_is_found_and_opened(six: Cluster) -> None:

@@ -102,7 +102,7 @@ async def test_short_contents_are_a_fault_unless_a_power_cut_explains_them(
 ) -> None:
     await written(bench, tree["g"], 5, folder.identity)
     folder.put(tree["g"], b"hel")
-    PowerCuts(folder.path).note(0 if is_cut else None)
+    PowerCuts(folder.path).note(0 if is_cut else None, 0)
     monkeypatch.setattr(power_cuts, "boot_id", lambda: "another")
     report = await bench.check(contents=folder.path, repair=True)
     faults = [(fault.kind.value, fault.path, fault.fate.value) for fault in report.faults]

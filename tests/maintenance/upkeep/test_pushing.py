@@ -131,7 +131,7 @@ def test_outdated_contents_are_not_pushed(house: UpkeepCluster, tmp_path: Path) 
     async def before(user: User) -> None:
         await local(user, tmp_path / "live", b"file", b"old", 3)
         with closing(ContentStore(tmp_path / "live")) as store:
-            store.cuts.note(None)
+            store.cuts.note(None, 0)
         shutil.copytree(tmp_path / "live", tmp_path / "copy")
         await trio.sleep(0.05)  # Changes are dated by the kernel's coarse clock.
         new = sattr3(size=3, wrote=True, store=store.identity)
