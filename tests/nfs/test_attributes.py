@@ -221,6 +221,19 @@ async def test_truncation_to_nothing_takes_the_contents_over(house, root):
     assert await set_(house, ROOT_USER, file, **{**late, "generation": 2}) is OK
 
 
+async def test_a_commit_sets_a_version_only_on_top_of_the_one_that_it_names(house, root):
+    async def commit(base, version, store=STORE):
+        new = sattr3(size=5, wrote=True, store=store, generation=base)
+        return (await house.service.setattr(ROOT_USER, file, new, version=version)).status
+
+    file = await house.make(root, b"f")
+    assert await commit(0, 70) is OK
+    assert await commit(0, 80) is nfsstat3.NFS3ERR_REMOTE
+    assert await commit(70, 1 << 62) is await commit(70, -1) is await commit(70, 80, None) is nfsstat3.NFS3ERR_INVAL
+    assert await set_(house, ROOT_USER, file, mode=0o600, mtime=5) is OK
+    assert (await house.stat(file)).generation == 70
+
+
 async def test_a_change_of_nothing_is_the_owners(house, root):
     """chown(-1, -1) is refused to nobody, but a stranger must not move ctime, which guards and fsck go by."""
     file = (await house.service.create(ALICE, root, b"f", createmode3.EXCLUSIVE, verf=b"verifier")).obj

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 from qunfs.nfs.calls import changes_of, query_call
 from qunfs.nfs.types import sattr3
+from qunfs.objects.attributes import with_version
 from qunfs.objects.ids import ROOT, new_id, new_private_id, type_of
 from qunfs.protocol.model.lease import CHECK, LEASE_TYPE, TAKE, object_of
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call, Credentials
@@ -57,8 +58,9 @@ def rename(where: int, name: bytes, obj: int, to_name: bytes, replaced: int) -> 
     return _update("dir.rename", argument, where, *filter(None, (obj, replaced)))
 
 
-def wrote(obj: int, size: int, **more: int) -> Call:
-    return _update("attr.setattr", (changes_of(sattr3(size=size, wrote=True, store=b"s" * 16, **more)), None), obj)
+def wrote(obj: int, size: int, version: int = 0, **more: int) -> Call:
+    changes = changes_of(sattr3(size=size, wrote=True, store=b"s" * 16, **more))
+    return _update("attr.setattr", (with_version(changes, version), None), obj)
 
 
 def setattr_(obj: int, **new: int) -> Call:

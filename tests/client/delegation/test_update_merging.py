@@ -132,6 +132,14 @@ def test_a_new_file_leaves_as_its_create(stage: DelegationHarness, holder: Actor
     assert found.ctime > told.ctime
 
 
+@pytest.mark.parametrize("obj", [FILE, NEW], ids=["old", "new"])
+def test_folded_commits_lead_from_the_first_version_to_the_last(stage, holder, obj):
+    commits = wrote(obj, 3, version=7, generation=0), wrote(obj, 9, version=8, generation=7)
+    assert gather(holder, *[create(DIR, b"new")] * (obj == NEW), *commits, chmod(obj, 0o640)) == 1
+    assert ends_as_told(stage, holder, obj)
+    assert attributes(stage.other, obj).generation == 8
+
+
 def test_a_create_takes_in_nothing_of_its_directory(stage: DelegationHarness, holder: Actor) -> None:
     assert gather(holder, create(DIR, b"new"), chmod(DIR, 0o700)) == 2
     assert ends_as_told(stage, holder, DIR)
@@ -204,6 +212,12 @@ def test_a_late_fold_brings_its_size_and_undoes_nothing(stage: DelegationHarness
     assert overtaken(stage, holder, chmod(FILE, 0o600)) == 1
     found = attributes(stage.other)
     assert (found.size, found.mtime, found.mode) == (9, 5, 0o600)
+
+
+def test_a_late_commit_brings_its_version(stage, holder):
+    assert gather(holder, wrote(FILE, 9, version=7, generation=0)) == 1
+    overtaken(stage, holder, chmod(FILE, 0o600))
+    assert attributes(stage.other).generation == 7
 
 
 @pytest.mark.parametrize("mine", [CUT, setattr_(FILE, atime=1)], ids=["size", "atime"])
