@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from tests.support.disks import disk, switch_of
+from tests.support.disks import FILE_SYSTEMS, disk, format_image, leave_free, switch_of
 from tests.support.syscalls import refused
 
 pytestmark = pytest.mark.full
@@ -18,9 +18,20 @@ KIB = 1024
 BLOCK = 64 * KIB
 
 
+def on(*kinds):
+    return pytest.mark.parametrize("small", ["tmpfs", *kinds], indirect=True)
+
+
 @pytest.fixture
-def small(tmp_path):
-    with disk(tmp_path / "small", "size=2m") as path:
+def small(request, tmp_path):
+    """A disk with about 2 MiB left."""
+    if request.param == "tmpfs":
+        with disk(tmp_path / "small", "size=2m") as path:
+            yield path
+        return
+    format_image(tmp_path / "image", request.param)
+    with disk(tmp_path / "small", "loop", tmp_path / "image") as path:
+        leave_free(path, 2 * KIB * KIB)
         yield path
 
 
@@ -49,7 +60,11 @@ def expected(written, size=BLOCK):
     return b"".join(bytes([at // size % 251 + 1]) * min(size, written - at) for at in range(0, written, size))
 
 
-@pytest.mark.parametrize("size", [BLOCK, 1000, 100_001, 700_000])
+@pytest.mark.parametrize(
+    ("small", "size"),
+    [("tmpfs", size) for size in (BLOCK, 1000, 100_001, 700_000)] + [(kind, 100_001) for kind in FILE_SYSTEMS],
+    indirect=["small"],
+)
 def test_written_until_full(m, small, size):
     (m / "before").write_bytes(b"kept")
     written = fill(m / "f", size)
@@ -63,6 +78,7 @@ def test_written_until_full(m, small, size):
     assert (m / "before").read_bytes() == b"kept"
 
 
+@on("ext4", "xfs")  # btrfs frees nothing of an extent that is truncated in part.
 def test_what_was_not_written_leaves_no_trace(m, small):
     """Whoever appends goes on where he was told that he had got to."""
     record, written = b"r" * 90_000, 0
@@ -81,6 +97,7 @@ def test_what_was_not_written_leaves_no_trace(m, small):
     assert (m / "log").read_bytes() == 10 * record + b"s" * 5000
 
 
+@on("ext4", "xfs")
 def test_names_and_attributes_go_on(m, small):
     (m / "d").mkdir()
     (m / "kept").write_bytes(b"kept")
@@ -104,6 +121,7 @@ def test_names_and_attributes_go_on(m, small):
     assert ((m / "kept").read_bytes(), (m / "kept").stat().st_mtime_ns) == (b"kept", 2)
 
 
+@on(*FILE_SYSTEMS)
 def test_found_again_by_the_next_mount(mounter, namespace, small):
     first = mounter(namespace, contents="small/contents")
     written = fill(first.path / "f")
@@ -115,6 +133,7 @@ def test_found_again_by_the_next_mount(mounter, namespace, small):
     assert second.unmount() == 0
 
 
+@on(*FILE_SYSTEMS)
 def test_mount_on_a_full_disk(mounter, namespace, small):
     first = mounter(namespace, contents="small/contents")
     (first.path / "f").write_bytes(b"here")
@@ -184,6 +203,8 @@ def test_became_read_only(mounter, namespace, tmp_path):
                     change()
             os.unlink(m / "removed")
             os.rename(m / "closed", m / "renamed")
+            with refused(errno.EROFS):  # The folder cannot record the version of the write.
+                opened.close()
         assert sorted(os.listdir(m)) == ["cut", "emptied", "new", "open", "renamed"]
         for name, contents in (("renamed", b"as it was"), ("open", b"AS it was"), ("cut", b"as it was")):
             assert ((m / name).read_bytes(), (m / name).stat().st_size) == (contents, len(contents))

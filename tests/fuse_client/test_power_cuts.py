@@ -83,7 +83,7 @@ def check(here):
 
 @pytest.fixture(scope="module")
 def site():
-    with running_site(clients=13) as made:
+    with running_site(clients=16) as made:
         yield made
 
 
@@ -182,18 +182,21 @@ def test_with_replicas_on_the_same_disk(tmp_path):
 
 
 @pytest.mark.parametrize("kind", FILE_SYSTEMS)
-def test_a_write_error_that_another_program_has_seen_still_fails_the_sync(site, tmp_path, kind):
+@pytest.mark.parametrize("files", [3, 40])
+def test_a_write_error_that_another_program_has_seen_still_fails_the_sync(site, tmp_path, kind, files):
     """The disk is thin: while its pool is full, writes to unused blocks fail."""
     with disk_of(tmp_path / "pool", "size=400m") as pool, mounted(site, pool, "", kind=kind) as (disk, mount):
         here = mount.delegated()
-        for number in range(40):
+        for number in range(files):
             (here / str(number)).write_bytes(b"first")
         fsync(here)
         disk.sync()
         fill(pool / "full")
-        for number in range(40):
+        for number in range(files):
             append(here / str(number), SYNCED)
         assert subprocess.run(["sync", "-f", disk.path], check=False).returncode != 0
+        # This takes each file's error too.
+        subprocess.run(["sh", "-c", "sync data/*/*"], cwd=mount.contents, check=False)
         (pool / "full").unlink()
         with pytest.raises(OSError, check=lambda error: error.errno in (errno.EIO, errno.ENOSPC, errno.EROFS)):
             fsync(here)

@@ -56,6 +56,18 @@ def fill(path: Path) -> None:
                 pass
 
 
+def leave_free(directory: Path, size: int) -> None:
+    """Take all blocks but those of ``size`` bytes, without writing them."""
+    with (directory / "spare").open("wb") as spare, (directory / "ballast").open("wb") as ballast:
+        os.posix_fallocate(spare.fileno(), 0, size)
+        for step in (1 << 24, 1 << 20, 1 << 16):
+            with suppress(OSError):
+                while True:
+                    os.posix_fallocate(ballast.fileno(), os.fstat(ballast.fileno()).st_size, step)
+    (directory / "spare").unlink()
+    subprocess.run(["sync", "-f", directory], check=True)
+
+
 def fill_inodes(directory: Path) -> None:
     """Take every inode that is left."""
     with suppress(OSError):

@@ -47,7 +47,8 @@ from qunfs.base.paths import OwnerRights, chown_remedy, pinned, read_small
 from qunfs.client.vfs.background_free import BackgroundFreer
 from qunfs.client.vfs.content_index import ContentIndex
 from qunfs.client.vfs.content_versions import NO_VERSION, ContentName, number_of
-from qunfs.client.vfs.power_cuts import PowerCuts, SyncTracker, forget_appends, true_size
+from qunfs.client.vfs.power_cuts import PowerCuts, forget_appends, true_size
+from qunfs.client.vfs.sync_tracker import SyncTracker
 from qunfs.nfs.types import fattr3
 from qunfs.protocol.model.errors import LocalError
 
@@ -133,10 +134,10 @@ class ContentStore:
         listed = None if name.version else self._outdated.get(told.fileid)
         return listed is not None and told.ctime > listed[0] and contents.st_mtime_ns <= listed[1]
 
-    def rename(self, obj: int, name: ContentName) -> None:
-        """Put versions into the name of an object's content file, if it has one."""
+    def rename(self, obj: int, fd: int, name: ContentName) -> None:
+        """Put versions into the name of an object's open content file."""
         if self.freeing.with_room(self.index.rename, obj, name):
-            self.syncing.changed(obj)
+            self.syncing.changed(obj, fd)
             self.syncing.changed(self.index.directory(obj))
 
     def _take_lock(self, folder: Path) -> None:

@@ -135,16 +135,16 @@ class LocalContents(ContentsBackend):
             if found is not ContentState.BEHIND:
                 # Drop the zeros that a power cut left in place of an append, or a stale truncation mark (a mode bit).
                 if size < status.st_size or is_cut(status):
-                    self._syncing.changed(file.object)
+                    self._syncing.changed(file.object, fd)
                     mark(fd)
                     os.ftruncate(fd, size)
             else:
-                self._syncing.changed(file.object)
+                self._syncing.changed(file.object, fd)
                 if size < status.st_size:
                     log.warning("object %x: an earlier mount ended during a truncation; finishing it now", file.object)
                     shorten(fd, file.object, size, known.ctime)
                 if not self._store.index.name(file.object).is_at(known.generation):
-                    self._store.rename(file.object, ContentName.of(known.generation))
+                    self._store.rename(file.object, fd, ContentName.of(known.generation))
                 unmark(fd)
                 found = ContentState.AS_TOLD
         except BaseException:
@@ -273,7 +273,7 @@ class LocalContents(ContentsBackend):
                 self._files.detach(file.object)
         file.local.loaded = True
         if not file.removed:
-            self._syncing.changed(file.object)
+            self._syncing.changed(file.object, file.local.fd)
         assert file.local.fd is not None
         return file.local.fd
 
@@ -338,7 +338,7 @@ class LocalContents(ContentsBackend):
         elif file.local.fd is not None and not file.removed and file.local.name != before:
             file.local.name = before
             with suppress(OSError):  # The next open then commits the file again.
-                self._store.rename(file.object, before)
+                self._store.rename(file.object, file.local.fd, before)
         return result
 
     def _raise_version(self, file: OpenFile, *, empties: bool = False, synced: bool = False) -> int:
@@ -357,7 +357,7 @@ class LocalContents(ContentsBackend):
             name = ContentName(min(local.name.base, committed) if is_queued else committed, version)
             # A full disk must not prevent the emptying of a file, which is valid under any older name.
             with suppress(*[OSError] * empties):
-                self._store.rename(file.object, name)
+                self._store.rename(file.object, local.fd, name)
             local.name, local.named = name, file.changes
         return version
 
@@ -441,7 +441,7 @@ class LocalContents(ContentsBackend):
                     await self._cut(file, file.local.fd, size, who)
             if size == 0 and file.local.fd is not None and not file.removed:
                 with suppress(OSError):  # The next commit renames it.
-                    self._store.rename(file.object, file.local.name)
+                    self._store.rename(file.object, file.local.fd, file.local.name)
             file.settle(changes)
             if 0 < size < before:  # Sync, because after a power cut a lost truncation would look like a lost rewrite.
                 with suppress(OSError):  # The truncation has succeeded, and the next fsync reports the error.
@@ -475,7 +475,7 @@ class LocalContents(ContentsBackend):
             file.note_change(who, self._files.now_ns())
             raise
         if not file.removed:
-            self._syncing.changed(file.object)
+            self._syncing.changed(file.object, fd)
         self._syncing.ends.pop(file.object, None)
         if size == 0:
             file.local.rewritten = True

@@ -1,4 +1,4 @@
-"""Detect which writes to a contents folder a power cut may have lost, and sync regularly to limit the loss.
+"""Detect which writes to a contents folder a power cut may have lost.
 
 A running mount records in ``FOLDER/power.json`` the time of its last full sync, and an id of the kernel's page cache
 for that disk.  If the next mount finds a different cache id, writes after that time may have been lost.  Files are
@@ -13,31 +13,21 @@ records a *witness* in an extended attribute, which is saved together with the s
 unsynced tail, and the position of a nonzero byte in it.
 """
 
-import contextlib
-import ctypes
-import errno
 import fcntl
 import json
 import logging
 import os
 import struct
-import threading
 import time
 import uuid
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator
 from contextlib import suppress
-from functools import partial
 from itertools import zip_longest
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
-import trio
-
 from qunfs.base.paths import give_to_owner, read_small, replacing, sync_directory
-from qunfs.client.driver.nurseries import background
 from qunfs.client.driver.wall_clock import WALL
 from qunfs.client.vfs.background_free import NO_ROOM
-from qunfs.client.vfs.content_index import ContentIndex
 from qunfs.client.vfs.content_versions import Run, is_synced, number_of, run_of
 from qunfs.nfs.types import fattr3
 
@@ -63,21 +53,6 @@ _BLOCK: Final = 4096
 _BTRFS_IOC_FS_INFO: Final = 0x8400941F
 _BTRFS_FS_INFO: Final = struct.Struct("16x16s992x")
 """The reply to that ioctl, of which only the file system's UUID is read."""
-
-CHECKPOINT_S: Final = 30.0
-"""Seconds between full syncs.  The kernel would write the data about as soon, but a sync proves that it has."""
-_ONE_BY_ONE_MAX: Final = 32
-"""Maximum number of files and directories to fsync individually.
-
-Beyond it the whole file system is synced, which also waits for other programs' writes.
-"""
-_FILTERED_MAX: Final = 1024
-"""Maximum number of unsynced paths from which a directory's fsync picks its own.  Beyond it, syncing all is cheaper."""
-_EARLY_SYNC_PAUSE_S: Final = 0.02
-"""Pause between two background syncs of rewritten files, so that a loop of rewrites does not keep the disk busy."""
-
-Part = int | str
-"""Something to sync: the id of an object with a content file, or the path of a directory."""
 
 
 class PowerCutSpan(NamedTuple):
@@ -299,226 +274,3 @@ def true_size(fd: int, obj: int, size: int, cuts: PowerCuts) -> int:
         return size
     length = len(os.pread(fd, size - start, start).rstrip(b"\0"))
     return start + length if length <= place else size
-
-
-class SyncTracker:
-    """The set of unsynced files and directories in one contents folder, and the tasks that sync them."""
-
-    def __init__(self, folder: Path, index: ContentIndex, cuts: PowerCuts) -> None:
-        self._folder, self._index, self._cuts = folder, index, cuts
-        self.publish: Callable[[int], Awaitable[None]] | None = None
-        """The function that stores each new mark on the replicas."""
-        self._round = 0
-        self._unsynced: dict[Part, int] = {}
-        """Map from each unsynced file or directory to the number of syncs that had started before its last change."""
-        self.failed: Final[set[int]] = set()
-        """Objects for which fsync failed, so the disk has lost writes.  ``WriteErrors`` drains this set."""
-        self.ends: Final[dict[Part, int]] = {}
-        """Size at the last sync of each content file that has been appended to since."""
-        self._soon: set[int] = set()
-        self._woken = trio.Event()
-        self._disk = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
-        """A descriptor that is older than all unsynced writes.  On a newer one, syncfs(2) would omit their errors if
-        another program had seen them first."""
-        self._disk_lock = threading.Lock()
-        """Lock for syncing the whole disk, since only one of two threads would get an error."""
-
-    def close(self) -> None:
-        os.close(self._disk)
-
-    def changed(self, part: Part) -> None:
-        """Mark a content file or directory as unsynced.  Call this with every change."""
-        if not self._unsynced:
-            self._forget_disk_errors()
-        self._unsynced[part] = self._round
-
-    def removed(self, obj: int) -> None:
-        self._unsynced.pop(obj, None)
-        self.ends.pop(obj, None)
-        self.failed.discard(obj)
-
-    def is_unsynced(self, obj: int) -> bool:
-        return obj in self._unsynced
-
-    def soon(self, obj: int) -> None:
-        """Schedule an immediate background sync of an object's content file."""
-        self._soon.add(obj)
-        self._woken.set()
-
-    async def sync(self, obj: int, fd: int) -> None:
-        """Sync a content file and its unsynced parent directories.  Raises OSError."""
-        folders = self._folders_of(obj)
-
-        def work() -> None:
-            try:
-                self._fsync(obj, fd)
-            except OSError:
-                self._sync_disk(is_explained=True)
-                raise
-            self._sync_each(folders)
-
-        await self._run_sync_round([obj, *folders], work)
-
-    async def sync_all(self, covers: Callable[[int], bool] = lambda _: True) -> None:
-        """Sync the content files for which ``covers`` is true.  Add those that fail to :attr:`failed`."""
-        parts = list(self._unsynced)
-        if len(parts) <= _FILTERED_MAX:
-            objects = [part for part in parts if isinstance(part, int) and covers(part)]
-            parts = list({part for obj in objects for part in (obj, *self._folders_of(obj))})
-        if parts:
-            await self._run_sync_round(parts, partial(self._sync_many, parts))
-
-    def _folders_of(self, obj: int) -> list[Part]:
-        folder = self._index.directory(obj)
-        return [each for each in (folder, os.path.dirname(folder)) if each in self._unsynced]
-
-    async def _run_sync_round(self, parts: Collection[Part], work: Callable[[], None]) -> None:
-        """Run the sync ``work`` in a thread, then mark as synced those ``parts`` that did not change meanwhile."""
-        covered = self._round
-        self._round += 1
-        for part in parts:
-            self.ends.pop(part, None)
-        await trio.to_thread.run_sync(work)
-        for part in parts:
-            if self._unsynced.get(part, self._round) <= covered:
-                del self._unsynced[part]
-
-    # --- run in worker threads ----------------------------------------------------------------------------------------
-
-    def _fsync(self, obj: int, fd: int) -> None:
-        try:
-            os.fsync(fd)
-        except OSError as error:
-            log.error("object %x: the disk has lost writes to its contents: %s", obj, error.strerror)
-            self.failed.add(obj)
-            raise
-
-    def _sync_part(self, part: Part) -> bool:
-        """Sync a file or directory, and return whether it is a file that has lost writes."""
-        if isinstance(part, str):
-            sync_directory(Path(part))
-            return False
-        fd = self._index.open(part, os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            self._fsync(part, fd)
-        except OSError:
-            return True  # One failing file must not keep the others from being synced.
-        finally:
-            os.close(fd)
-        return False
-
-    def _sync_each(self, parts: Collection[Part]) -> bool:
-        """Sync files and directories one by one, and return whether any of the files has lost writes."""
-        has_lost = False
-        for part in parts:
-            with contextlib.suppress(FileNotFoundError):  # The file was removed meanwhile.
-                has_lost |= self._sync_part(part)
-        return has_lost
-
-    def _sync_few(self, parts: Collection[Part]) -> None:
-        if self._sync_each(parts):
-            self._sync_disk(is_explained=True)
-
-    def _sync_many(self, parts: Collection[Part]) -> None:
-        if len(parts) > _ONE_BY_ONE_MAX:
-            self._sync_disk()
-        else:
-            self._sync_few(parts)
-
-    def _sync_disk(self, *, is_explained: bool = False) -> None:
-        """Sync the whole file system.  If it has lost any write, find out which of the unsynced files have.
-
-        Call this with ``is_explained`` after a file's fsync has failed.  syncfs(2) reports that error once more, and a
-        later call would blame other files for it.
-        """
-        with self._disk_lock:
-            try:
-                _sync_file_system(self._disk)
-            except OSError as error:
-                parts = list(self._unsynced)
-                try:
-                    is_explained |= self._sync_each(parts)
-                finally:
-                    if error.errno in (errno.EIO, *NO_ROOM) and not is_explained:
-                        # The kernel forgets a file's error when it evicts the inode, so any of them may have had it.
-                        log.error("%s: the disk has lost writes: %s", self._folder.resolve(), error.strerror)
-                        self.failed.update(part for part in parts if isinstance(part, int))
-
-    def _forget_disk_errors(self) -> None:
-        """Renew the descriptor while nothing is unsynced, so that other programs' errors cost no later file."""
-        with contextlib.suppress(OSError):
-            fresh = os.open(self._folder, os.O_RDONLY | os.O_CLOEXEC)
-            os.dup2(fresh, self._disk, inheritable=False)
-            os.close(fresh)
-
-    # --- background syncing -------------------------------------------------------------------------------------------
-
-    @contextlib.asynccontextmanager
-    async def running(self) -> AsyncIterator[None]:
-        """Sync regularly and keep ``power.json`` current for the duration of the block.  Sync everything on exit."""
-        with self._logging_failure():
-            await trio.to_thread.run_sync(self._begin)
-            self._cuts.run.number += 1  # Every earlier state of the folder then has a lower mark.
-            await self._note(WALL.now(), self._cuts.run.number)
-        try:
-            async with background() as nursery:
-                nursery.start_soon(self._checkpoint_regularly)
-                nursery.start_soon(self._sync_soon)
-                yield
-        finally:
-            with trio.CancelScope(shield=True):
-                await self.checkpoint(is_last=True)
-
-    def _begin(self) -> None:
-        if self._cuts.is_new:
-            log.warning("%s has lost power while it was in use: unsynced writes may be lost", self._folder.resolve())
-        if not self._cuts.was_left_synced:
-            if any((self._folder / "data").iterdir()):
-                _sync_file_system(self._disk)
-            # A new folder needs this sync, but its parent may be unreadable.
-            with contextlib.suppress(PermissionError):
-                sync_directory(self._folder / "..")
-
-    async def _note(self, since: int | None, mark: int) -> None:
-        """Record a mark in ``power.json`` and then on the replicas, which are thus never ahead after a power cut."""
-        is_new = mark != self._cuts.mark
-        await trio.to_thread.run_sync(self._cuts.note, since, mark)
-        if is_new and self.publish is not None:
-            await self.publish(mark)
-
-    async def checkpoint(self, is_last: bool = False) -> None:
-        """Sync everything written so far, and record that in ``power.json``."""
-        now, mark, parts = WALL.now(), self._cuts.run.number, list(self._unsynced)
-        if parts or is_last or mark != self._cuts.mark:
-            with self._logging_failure():
-                await self._run_sync_round(parts, partial(self._sync_many, parts))
-                await self._note(None if is_last else now, mark)
-
-    async def _checkpoint_regularly(self) -> None:
-        while True:
-            await trio.sleep(CHECKPOINT_S)
-            await self.checkpoint()
-
-    async def _sync_soon(self) -> None:
-        while True:
-            await self._woken.wait()
-            objects, self._soon, self._woken = self._soon, set(), trio.Event()
-            parts = {part for obj in objects for part in (obj, *self._folders_of(obj))}
-            with self._logging_failure():
-                await self._run_sync_round(parts, partial(self._sync_few, parts))
-            await trio.sleep(_EARLY_SYNC_PAUSE_S)
-
-    @contextlib.contextmanager
-    def _logging_failure(self) -> Iterator[None]:
-        """Log an OSError instead of raising it: the disk may be full, and deleting files requires a working mount."""
-        try:
-            yield
-        except OSError as error:
-            folder = self._folder.resolve()
-            log.warning("%s cannot be synced (%s): after a power cut, files may count as damaged", folder, error)
-
-
-def _sync_file_system(fd: int) -> None:
-    if ctypes.CDLL(None, use_errno=True).syncfs(fd):
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))

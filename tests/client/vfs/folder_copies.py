@@ -8,7 +8,7 @@ from itertools import count
 import pytest
 
 from qunfs.client.driver.wall_clock import WALL
-from qunfs.client.vfs import power_cuts
+from qunfs.client.vfs import sync_tracker
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.nfs.types import sattr3
 from tests.support.file_layers import ALICE, SUPERUSER, SimulatedMount
@@ -53,7 +53,7 @@ class Site:
 @pytest.fixture
 def site(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "fsync", lambda _: None)
-    monkeypatch.setattr(power_cuts, "_sync_file_system", lambda _: None)
+    monkeypatch.setattr(sync_tracker, "_sync_file_system", lambda _: None)
     return Site(tmp_path)
 
 
