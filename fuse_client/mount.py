@@ -19,6 +19,7 @@ import trio
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.driver.holder import LeaseHoldingClient
 from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.folder_record import recording
 from qunfs.client.vfs.lock_coherence import running_locker, seat_of_mount
 from qunfs.client.vfs.replication import BlockAccess, replicating
 from qunfs.client.vfs.root_hashes import outbox_of
@@ -110,6 +111,7 @@ async def serve(
     client: LeaseHoldingClient | None = None,
     blocks: BlockAccess | None = None,
     gauges: dict[str, Callable[[], int]] | None = None,
+    warn: Callable[[str], None] = lambda _: None,
 ) -> None:
     """Mount the file system and serve it until it is unmounted or this task is cancelled.
 
@@ -120,6 +122,7 @@ async def serve(
     * ``client`` is the client that ``service`` uses.  It is needed for delegations.
     * ``blocks`` gives access to the block servers.  With it, contents are replicated.
     * ``gauges`` is filled with functions that read the mount's own metrics.
+    * ``warn`` is called with each warning that the user should see at once.
     """
     if not _one_session.acquire(blocking=False):
         raise LocalError("this process serves a mount already; a second one needs a process of its own")
@@ -131,6 +134,8 @@ async def serve(
         try:
             await store.find_outdated(service)
             async with (
+                recording(client, store, warn) as recorder,
+                recorder.running(),
                 writing_back(client, mode, store.pinned, store.identity, outbox_of(client, blocks)) as write_back,
                 store.serving(),
                 replicating(blocks, store.pinned, write_back.outbox, for_mount=True) as replication,

@@ -16,6 +16,7 @@ class Do(Enum):
     """Something that is always safe and has no command, or only an explanation."""
     MOUNT_DISK = "", True
     GIVE_UP_DISK = "{argument}", True
+    GIVE_UP_FOLDER = "qunfs handover {argument} {directory} --give-up", True
     ACCEPT = "qunfs accept {directory} {argument}", True
     MOUNT = "qunfs mount {directory} {argument}", True
     UNMOUNT = "{argument}", True

@@ -137,9 +137,12 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         def give_up(task: trio.lowlevel.Task) -> bool:
             return core.give_up(task) or (blocks is not None and blocks.give_up(task))
 
+        def warn(line: str) -> None:
+            announce(NOTE, line)
+
         try:
             await qunfs.fuse_client.mount.serve(
-                service, request.mountpoint, request.contents, options, on_ready, give_up, core, access, gauges
+                service, request.mountpoint, request.contents, options, on_ready, give_up, core, access, gauges, warn
             )
         finally:
             request_loop.stop_ticks()

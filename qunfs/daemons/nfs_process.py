@@ -26,6 +26,7 @@ from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
 from qunfs.client.vfs.content_store import ContentStore, FolderInUse
 from qunfs.client.vfs.errors import StatusError
+from qunfs.client.vfs.folder_record import recording
 from qunfs.client.vfs.replication import replicating
 from qunfs.client.vfs.root_hashes import outbox_of
 from qunfs.client.vfs.store_ownership import open_folder
@@ -138,6 +139,8 @@ async def _run(request: NfsRequest, access: ExportChecker, throttle: Throttle) -
         with contextlib.closing(await _contents(request)) as store:
             await store.find_outdated(service)
             async with (
+                recording(core, store) as recorder,
+                recorder.running(),
                 block_access(request.cluster, request.client) as (blocks, block_store),
                 writing_back(core, mode, store.pinned, store.identity, outbox_of(core, block_store)) as write_back,
                 store.serving(),

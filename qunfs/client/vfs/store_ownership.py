@@ -25,6 +25,7 @@ log = logging.getLogger(__name__)
 NAME: Final = "cluster.id"
 LOCK_CLIENTS: Final = "lock-clients.json"
 """Name of the file in a contents folder where an NFS server lists the hosts that hold locks."""
+_IDENTITY: Final = re.compile(rb"[0-9a-f]{32}")
 
 
 def open_folder(cluster: Cluster, folder: Path) -> ContentStore:
@@ -47,6 +48,15 @@ def _create_for_owner(cluster: Cluster, folder: Path) -> None:
 def is_own(cluster: Cluster, folder: Path) -> bool:
     """Return whether the folder's ``cluster.id`` file names this cluster.  Raises LocalError."""
     return (folder / NAME).exists() and _refusal_reason(cluster, folder) is None
+
+
+def is_given_away(cluster: Cluster, folder: Path) -> bool:
+    """Return whether the folder's ``cluster.id`` file names another cluster.  Raises OSError."""
+    try:
+        text = read_small(folder / NAME).strip()
+    except FileNotFoundError:
+        return False
+    return _IDENTITY.fullmatch(text) is not None and text.decode() != cluster.identity.hex()
 
 
 def shares_files(folder: Path) -> bool:
@@ -125,7 +135,7 @@ def _refusal_reason(cluster: Cluster, folder: Path) -> str | None:
         return _refusal_reason_without_id(cluster, folder)
     except OSError as error:
         raise LocalError(f"{folder / NAME} cannot be read: {error.strerror}; repair it, or move it away") from error
-    if not re.fullmatch(rb"[0-9a-f]{32}", text):
+    if not _IDENTITY.fullmatch(text):
         return f"has no known owner, because its file {NAME!r} is damaged"
     if text.decode() != cluster.identity.hex():
         return f"belongs to another cluster (identity {text.decode()})"
@@ -141,7 +151,7 @@ def _refusal_reason_without_id(cluster: Cluster, folder: Path) -> str | None:
     if is_older and shares_files(folder):
         return "is older than this cluster, and shares its files with another folder"
     if enclosing := _enclosing_cluster(folder):
-        return None if _is_directory_of(cluster, enclosing) else f"belongs to another cluster ({enclosing})"
+        return None if is_directory_of(cluster, enclosing) else f"belongs to another cluster ({enclosing})"
     return "is older than this cluster" if is_older else None
 
 
@@ -151,7 +161,7 @@ def _is_unused_copy(cluster: Cluster, folder: Path) -> bool:
     return (
         power_cuts.is_copy(folder)
         and not folder.is_symlink()
-        and (enclosing is None or _is_directory_of(cluster, enclosing))
+        and (enclosing is None or is_directory_of(cluster, enclosing))
     )
 
 
@@ -163,7 +173,8 @@ def _enclosing_cluster(folder: Path) -> Path | None:
     return None
 
 
-def _is_directory_of(cluster: Cluster, directory: Path) -> bool:
+def is_directory_of(cluster: Cluster, directory: Path) -> bool:
+    """Return whether a directory has a cluster.toml of this cluster."""
     with contextlib.suppress(LocalError):
         return load(directory).identity == cluster.identity
     return False

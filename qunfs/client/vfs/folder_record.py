@@ -1,0 +1,244 @@
+"""Keep the replicas' record of the contents folder that a mount or NFS server uses, and warn of lost folders.
+
+Each exchange has its own short-lived connections, so it uses the present keys and servers and costs nothing in between.
+"""
+
+import logging
+import os
+import uuid
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+import trio
+
+from qunfs.base._steps import text_of
+from qunfs.base.exception_groups import main_error
+from qunfs.client.driver.client import QuClient
+from qunfs.client.driver.nurseries import background
+from qunfs.client.driver.registers import Registers
+from qunfs.client.driver.timeouts import move_on_if_stalled
+from qunfs.client.vfs import lost_folders
+from qunfs.client.vfs.content_store import ContentStore
+from qunfs.client.vfs.folder_registers import (
+    FolderRecord,
+    Index,
+    IndexEntry,
+    Loss,
+    change_index,
+    connected,
+    find_record,
+    read_index,
+    read_record,
+    write_record,
+)
+from qunfs.client.vfs.lost_folders import KnownFolder
+from qunfs.cluster import Cluster
+from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.quorum import mask_of
+
+log = logging.getLogger(__name__)
+
+TEMPORARY: Final = "temporary"
+"""Name of a file that marks a folder as a benchmark's.  It gets no record, because registers are never deleted."""
+
+_PATIENCE_S: Final = 5.0
+"""Time that the servers get for each request.  The file system works without the record."""
+_RETELL_S: Final = 60.0
+"""Minimum time between two log lines about the place of the same store."""
+
+T = TypeVar("T")
+
+
+async def record_of(core: QuClient, store: bytes) -> FolderRecord | None:
+    """Return the record of any client's store, or None if it is not known or cannot be read now."""
+    return await _exchange(core, partial(find_record, store=store), logging.DEBUG)
+
+
+@asynccontextmanager
+async def recording(
+    core: QuClient | None, store: ContentStore, warn: Callable[[str], None] = lambda _: None
+) -> AsyncIterator["FolderRecorder"]:
+    """Read a folder's record, and yield its keeper.  Without ``core``, as for a snapshot, that does nothing.
+
+    Warnings about the client's lost folders are logged, and passed to ``warn``.
+    """
+    async with background() as tasks:
+        recorder = FolderRecorder(core, store, tasks)
+        for line in await recorder.start():
+            log.warning("%s", line)
+            warn(line)
+        yield recorder
+
+
+class FolderRecorder:
+    """The keeper of one contents folder's record, for one start of a mount or NFS server."""
+
+    def __init__(self, core: QuClient | None, store: ContentStore, tasks: trio.Nursery) -> None:
+        self._core = core
+        self._store = store
+        self._tasks = tasks
+        self.previous: FolderRecord | None = None
+        """The record as it was before this start, or None if it is not known."""
+        self._sample = 0
+        self._path = store.folder.absolute()
+        # A mount keeps writing local contents if the cluster begins to replicate them.
+        self._adds_data = core is not None and not core.cluster.replicates_contents
+        self._updating = trio.Lock()
+        self._told: dict[bytes, float] = {}
+
+    async def start(self) -> list[str]:
+        """Read the record, note which of the client's folders are lost, and return the warnings for the user."""
+        if self._core is None or self._is_temporary():
+            return []
+        return await _exchange(self._core, self._start) or []
+
+    async def update(self, run: int, mark: int, is_finished: bool) -> None:
+        """Write the record, if this client may write.  Log a failure.
+
+        The update with ``is_finished`` also works in a cancelled task.  None waits long for servers that are down.
+        """
+        core = self._core
+        if core is None or core.principal.rights != "rw" or self._is_temporary():
+            return
+        with trio.CancelScope(shield=is_finished):
+            async with self._updating:
+                await _exchange(core, partial(self._write, run=run, mark=mark, is_finished=is_finished))
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Write the record at the start and the end of a block, with an unknown run."""
+        await self.update(0, 0, False)
+        try:
+            yield
+        finally:
+            await self.update(0, 0, True)
+
+    def tell_where(self, store: bytes) -> None:
+        """Log in the background which client has another store."""
+        now = trio.current_time()
+        if self._core is not None and (store not in self._told or now > self._told[store] + _RETELL_S):
+            self._told[store] = now
+            self._tasks.start_soon(_log_place, self._core, store)
+
+    def _is_temporary(self) -> bool:
+        return os.path.exists(self._store.pinned / TEMPORARY)
+
+    async def _start(self, registers: Registers) -> list[str]:
+        client, own = registers.principal, self._store.identity
+        self.previous = await read_record(registers, own)
+        self._sample = self.previous.sample if self.previous else 0
+        index = await read_index(registers, client.name)
+        known = [self._corrected(one, index) for one in await lost_folders.known_folders(registers, client, index)]
+        noted = {one.store: _entry_for(one, index[one.store]) for one in known}
+        changes = {store: entry for store, entry in noted.items() if entry != index[store]}
+        if changes and client.rights == "rw":
+            await change_index(registers, client.name, changes)
+        return self._warnings(registers, known)
+
+    def _corrected(self, one: KnownFolder, index: Index) -> KnownFolder:
+        """Judge this mount's own folder where it is now, and not where its record says."""
+        if one.store != self._store.identity:
+            return one
+        is_emptied = lost_folders.is_emptied(self._store.pinned, one.record, index[one.store])
+        return one._replace(path=self._path, loss=Loss.EMPTIED if is_emptied else None)
+
+    def _warnings(self, registers: Registers, known: list[KnownFolder]) -> list[str]:
+        cluster = registers.cluster
+        lost = [one for one in known if one.loss]
+        lines = [f"{one}: {text_of(one.remedy(), cluster.directory)}" for one in lost]
+        others = [one for one in known if not one.loss and one.store != self._store.identity]
+        if self.previous is None and self._adds_data and not lost_folders.any_object_in(self._store.pinned):
+            new = f"{self._path} is a new contents folder"
+            if lost:
+                lines.insert(0, f"{new}, and cannot serve the files of the old one")
+            elif others and _is_same(cluster.contents_directory(registers.principal.name), self._store.pinned):
+                remedy = "to read them here, unmount, and restore that folder in this place or name it with --contents"
+                lines.append(f"{new}, but {others[-1]}; {remedy}")
+            elif others:  # The user has asked for another folder.
+                log.info("%s, and %s", new, others[-1])
+        return lines
+
+    async def _write(self, registers: Registers, run: int, mark: int, is_finished: bool) -> None:
+        client, own = registers.principal.name, self._store.identity
+        entry = (await read_index(registers, client)).get(own)
+        is_intact = self._look_at_folder(registers, entry)
+        # A kill leaves no time to say that the first file has been written.
+        may_hold_data = self._sample != 0 or (self._adds_data and not is_finished) or not is_intact
+        await write_record(registers, own, self._record(registers.cluster, may_hold_data, run, mark, is_finished))
+        if entry is None and may_hold_data and is_intact:  # A damaged folder without an entry has been given up.
+            await change_index(registers, client, {own: IndexEntry()})
+        elif entry == IndexEntry() and not may_hold_data:
+            await change_index(registers, client, {own: None})
+
+    def _record(self, cluster: Cluster, may_hold_data: bool, run: int, mark: int, is_finished: bool) -> FolderRecord:
+        assert self._core is not None
+        host, machine = lost_folders.this_host()
+        return FolderRecord(
+            client=self._core.principal.name,
+            host=host,
+            machine=machine,
+            directory=os.path.realpath(cluster.directory),
+            path=str(_relative(self._path, cluster.directory)),
+            may_hold_data=may_hold_data,
+            sample=self._sample,
+            run=run,
+            mark=mark,
+            is_finished=is_finished,
+        )
+
+    def _look_at_folder(self, registers: Registers, entry: IndexEntry | None) -> bool:
+        """Renew the folder's path and sample.  If it has been deleted or emptied, keep them and return False."""
+        folder = self._store.pinned
+        if not (folder / "store").exists() or not (folder / "data").is_dir():
+            return False
+        usual = registers.cluster.contents_directory(registers.principal.name).absolute()
+        # Prefer a path through the user's links, which may lead to another disk later.
+        self._path = next((path for path in (usual, self._path) if _is_same(path, folder)), folder.resolve())
+        if entry == IndexEntry() and lost_folders.lacks_data(folder, self._sample):
+            return False
+        self._sample = lost_folders.any_object_in(folder)
+        return True
+
+
+def _entry_for(folder: KnownFolder, old: IndexEntry) -> IndexEntry:
+    if folder.loss is None:
+        return IndexEntry()
+    return IndexEntry(folder.loss, old.sample or folder.record.sample)
+
+
+def _is_same(path: Path, other: Path) -> bool:
+    with suppress(OSError):
+        return path.samefile(other)
+    return False
+
+
+def _relative(path: Path, directory: Path) -> Path:
+    """Return a path relative to a directory if it leads through that, or else unchanged."""
+    if ".." in path.parts:  # It may lead through a directory that will be removed.
+        above = Path(*path.parts[: len(path.parts) - path.parts[::-1].index("..")])
+        path = above.resolve() / path.relative_to(above)
+    return next((path.relative_to(above) for above in path.parents if _is_same(above, directory)), path)
+
+
+async def _log_place(core: QuClient, store: bytes) -> None:
+    if record := await record_of(core, store):
+        log.warning("store %s is %s", uuid.UUID(bytes=store), lost_folders.describe(record))
+
+
+async def _exchange(
+    core: QuClient, work: Callable[[Registers], Awaitable[T]], level: int = logging.WARNING
+) -> T | None:
+    """Run work on the registers as the client of ``core``.  Log a failure or a timeout, and return None then."""
+    reason = "too few servers answer"
+    if not core.cluster.quorums.exceeds_faulty(mask_of(core.unreached())):
+        try:
+            with move_on_if_stalled(_PATIENCE_S):
+                async with connected(core.cluster, core.principal.name) as registers:
+                    return await work(registers)
+        except* (QunfsError, OSError) as errors:
+            reason = str(main_error(errors))
+    log.log(level, "the records of contents folders are out of reach, so status may miss a lost folder: %s", reason)
+    return None

@@ -1,0 +1,172 @@
+"""The registers in which the replicas know where contents folders are, and their format.
+
+::
+
+    contents/folders/STORE       the record of the folder with that store id (32 hexadecimal digits)
+    mounts/NAME/folders/STORE    the same for a confined client, which may write only below ``mounts/NAME/``
+    mounts/NAME/folders          the index: that client's folders that may hold data, as registers cannot be listed
+
+Each value is a JSON object.  A resize drops registers, and a change of the writer's keys invalidates them.  So a
+missing or invalid value only means "not known", and the next mount writes it again.
+
+The functions wait while too few servers answer, and may raise QunfsError.
+"""
+
+import json
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from dataclasses import asdict, dataclass, fields
+from enum import StrEnum
+from typing import Any, Final, NamedTuple
+
+import trio
+
+from qunfs.client.driver.registers import Registers
+from qunfs.cluster import Client, Cluster
+from qunfs.registers.client import Unsettled
+from qunfs.registers.variants import u_dissemination
+
+INDEX_MAX: Final = 512
+"""Maximum number of folders in a client's index, so that it fits into a register.  The oldest ones are dropped."""
+_TEXT_MAX: Final = 4096
+"""Maximum length of a record's strings, the same as for a path."""
+_NUMBER_END: Final = 1 << 63
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FolderRecord:
+    """What the last mount or NFS server that used a contents folder has said about it."""
+
+    client: str
+    host: str
+    machine: str
+    """A digest of the machine's id, because machines may share a host name."""
+    directory: str
+    """The real path of the cluster's directory on that host."""
+    path: str
+    """The folder's path.  It is relative if the folder is in the cluster's directory, which may be moved."""
+    may_hold_data: bool
+    sample: int
+    """The id of one object that had a content file in the folder, or 0."""
+    run: int
+    """The random id of one start of a mount or NFS server, or 0 if it is unknown."""
+    mark: int
+    """The version number up to which that run has synced everything."""
+    is_finished: bool
+
+
+class Loss(StrEnum):
+    """The way in which a contents folder was lost."""
+
+    GONE = "gone"
+    REPLACED = "replaced"
+    EMPTIED = "emptied"
+    HANDED_OVER = "handed over"
+
+
+class IndexEntry(NamedTuple):
+    """The loss that a mount has found, which lets other hosts report it, and the record's ``sample`` at that time."""
+
+    loss: Loss | None = None
+    sample: int = 0
+
+
+Index = dict[bytes, IndexEntry]
+"""Map from store id to entry, oldest first."""
+
+
+@asynccontextmanager
+async def connected(cluster: Cluster, client: str | None) -> AsyncIterator[Registers]:
+    """Yield a client for the registers at once, without waiting for servers that are down."""
+    registers = Registers(cluster, u_dissemination(cluster.t), client)
+    async with registers.running(connect_s=0):
+        yield registers
+
+
+async def read_record(registers: Registers, store: bytes, client: Client | None = None) -> FolderRecord | None:
+    """Return a store's record, or None if it is not known.  ``client`` is its user, by default the one that asks."""
+    client = client or registers.principal
+    found = await _read(registers, _record_name(store, client))
+    if not all(_is_valid(found.get(field.name), field.type) for field in fields(FolderRecord)):
+        return None
+    record = FolderRecord(**{field.name: found[field.name] for field in fields(FolderRecord)})
+    return None if client.volume and record.client != client.name else record
+
+
+async def find_record(registers: Registers, store: bytes) -> FolderRecord | None:
+    """Return a store's record whichever client uses it, or None.  A confined client's word counts last."""
+    clients = registers.cluster.clients
+    unconfined = next((client for client in clients if not client.volume), None)
+    if unconfined and (record := await read_record(registers, store, unconfined)):
+        return record
+    records: dict[int, FolderRecord] = {}
+
+    async def read(client: Client) -> None:
+        if record := await read_record(registers, store, client):
+            records[client.index] = record
+
+    async with trio.open_nursery() as nursery:
+        for client in clients:
+            if client.volume:
+                nursery.start_soon(read, client)
+    return records[min(records)] if records else None
+
+
+async def write_record(registers: Registers, store: bytes, record: FolderRecord) -> None:
+    """Replace the record of a store that this client uses."""
+    await registers.write(_record_name(store, registers.principal), json.dumps(asdict(record)).encode())
+
+
+async def read_index(registers: Registers, client: str) -> Index:
+    """Return the well-formed entries of a client's index."""
+    index: Index = {}
+    for store, entry in list((await _read(registers, _index_name(client))).items())[-INDEX_MAX:]:
+        with suppress(ValueError, TypeError):
+            loss, sample = entry
+            if len(bytes.fromhex(store)) == 16 and _is_valid(sample, int):
+                index[bytes.fromhex(store)] = IndexEntry(None if loss is None else Loss(loss), sample)
+    return index
+
+
+async def change_index(registers: Registers, client: str, changes: Mapping[bytes, IndexEntry | None]) -> None:
+    """Set entries of a client's index, and remove those that ``changes`` maps to None.
+
+    Of two concurrent changes one may be lost, so a mount checks its own entry whenever it writes its record.
+    """
+    old = await read_index(registers, client)
+    new = {store: entry for store, entry in {**old, **changes}.items() if entry is not None}
+    if new != old:
+        newest = {store.hex(): entry for store, entry in list(new.items())[-INDEX_MAX:]}
+        await registers.write(_index_name(client), json.dumps(newest).encode())
+
+
+async def _read(registers: Registers, name: str) -> dict[str, Any]:
+    try:
+        found = json.loads(await registers.read(name) or b"{}")
+    except (Unsettled, ValueError, RecursionError):
+        return {}
+    return found if isinstance(found, dict) else {}
+
+
+def _is_valid(value: object, kind: object) -> bool:
+    if type(value) is not kind:
+        return False
+    if isinstance(value, str):
+        return len(value) <= _TEXT_MAX and "\0" not in value and _is_file_name(value)
+    return isinstance(value, int) and 0 <= value < _NUMBER_END
+
+
+def _is_file_name(text: str) -> bool:
+    try:
+        text.encode(errors="surrogateescape")
+    except UnicodeError:
+        return False
+    return True
+
+
+def _record_name(store: bytes, client: Client) -> str:
+    return f"{_index_name(client.name)}/{store.hex()}" if client.volume else f"contents/folders/{store.hex()}"
+
+
+def _index_name(client: str) -> str:
+    return f"mounts/{client}/folders"

@@ -1,0 +1,166 @@
+"""Compare the records of contents folders with this host's disks, and describe the folders that are lost.
+
+Only its own host can see a folder.  Other hosts go by the loss that a mount there has noted in the client's index.
+"""
+
+import os
+import re
+import shlex
+import socket
+import uuid
+from contextlib import suppress
+from hashlib import blake2b
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import trio
+
+from qunfs.base._steps import Do, Step, Steps, note
+from qunfs.base.formatting import plain
+from qunfs.base.paths import read_small
+from qunfs.client.driver.registers import Registers
+from qunfs.client.vfs import store_ownership
+from qunfs.client.vfs.folder_registers import FolderRecord, Index, IndexEntry, Loss, read_record
+from qunfs.cluster import Client, Cluster
+
+_LOSSES: Final = {
+    Loss.GONE: "is gone",
+    Loss.REPLACED: "was replaced by another folder",
+    Loss.EMPTIED: "has lost the files in data/",
+    Loss.HANDED_OVER: "belongs to another cluster now",
+}
+_CONTENT_FILE: Final = re.compile(r"[0-7][0-9a-f]{15}")
+"""The start of a content file's name, which is the object's id."""
+
+
+class KnownFolder(NamedTuple):
+    """A contents folder that may hold data.  ``loss`` is None if nothing is known to be wrong with it."""
+
+    store: bytes
+    record: FolderRecord
+    path: Path
+    loss: Loss | None
+
+    def __str__(self) -> str:
+        return f"{describe(self.record, self.path)} {_LOSSES[self.loss] if self.loss else 'may hold files'}"
+
+    def remedy(self) -> Steps:
+        """Return the ways to end the report of a loss."""
+        in_the_way = self.loss is Loss.REPLACED
+        restore = "unmount, move the new folder away and restore the old one" if in_the_way else "restore it"
+        return (
+            note(f"{restore} (docs/guides/backup.md)"),
+            note("mount it once with --contents", "it was moved"),
+            Step(
+                Do.GIVE_UP_FOLDER, condition="its files are lost for good", argument=plain(shlex.quote(str(self.path)))
+            ),
+        )
+
+
+def describe(record: FolderRecord, path: Path | None = None) -> str:
+    """Return a folder's path, client and host, safe to print."""
+    path = path or Path(record.directory, record.path)
+    return plain(f"the contents folder {path} of client {record.client} on {record.host}")
+
+
+def this_host() -> tuple[str, str]:
+    """Return the ``host`` and ``machine`` of the records that are written here."""
+    machine = b""
+    with suppress(OSError):
+        machine = read_small(Path("/etc/machine-id")).strip()
+    # machine-id(5) asks that the id itself stay off the network.
+    return socket.gethostname(), blake2b(machine, digest_size=8, person=b"qunfs folder").hexdigest()
+
+
+def is_here(record: FolderRecord) -> bool:
+    """Return whether a record is that of a folder on this host."""
+    return (record.host, record.machine) == this_host()
+
+
+def store_id_of(folder: Path) -> bytes:
+    """Return a folder's store id.  Raises OSError, and ValueError if it has none."""
+    return uuid.UUID(read_small(folder / "store").decode().strip()).bytes
+
+
+def any_object_in(folder: Path) -> int:
+    """Return the id of some object that has a content file in a folder, or 0.  Raises OSError."""
+    for part in (folder / "data").iterdir():
+        with suppress(NotADirectoryError), os.scandir(part) as entries:
+            for entry in entries:
+                if found := _CONTENT_FILE.match(entry.name):
+                    return int(found[0], 16)
+    return 0
+
+
+def lacks_data(folder: Path, sample: int) -> bool:
+    """Return whether a folder has lost all of ``data/``.  ``sample`` is from its record.  Raises OSError.
+
+    Removing files leaves their subdirectories, so a folder that once had a file always has one.
+    """
+    try:
+        return not any((folder / "data").iterdir()) and sample != 0
+    except (FileNotFoundError, NotADirectoryError):
+        return True
+
+
+def is_emptied(folder: Path, record: FolderRecord, entry: IndexEntry) -> bool:
+    """Return whether a folder has lost its files and not got them back.  New ones do not count.  Raises OSError."""
+    if lacks_data(folder, record.sample):
+        return True
+    if entry.loss is not Loss.EMPTIED:
+        return False
+    if not entry.sample:
+        return not any_object_in(folder)
+    return not any(folder.glob(f"data/{entry.sample & 0xFF:02x}/{entry.sample:016x}*"))
+
+
+async def known_folders(registers: Registers, client: Client, index: Index) -> list[KnownFolder]:
+    """Return the folders in a client's index that may hold data.  May raise QunfsError, in a group."""
+    found: dict[bytes, KnownFolder] = {}
+
+    async def look_up(store: bytes, entry: IndexEntry) -> None:
+        record = await read_record(registers, store, client)
+        if record is None or record.client != client.name:  # Another client's index has it now.
+            return
+        if record.may_hold_data or entry.loss is Loss.EMPTIED:
+            # The folder's disk may hang.
+            found[store] = await trio.to_thread.run_sync(
+                _examine, registers.cluster, store, record, entry, abandon_on_cancel=True
+            )
+
+    async with trio.open_nursery() as nursery:
+        for store, entry in index.items():
+            nursery.start_soon(look_up, store, entry)
+    return [found[store] for store in index if store in found]
+
+
+def _examine(cluster: Cluster, store: bytes, record: FolderRecord, entry: IndexEntry) -> KnownFolder:
+    recorded = Path(record.directory, record.path)
+    noted = KnownFolder(store, record, recorded, entry.loss)
+    if not is_here(record):
+        return noted
+    # The cluster's directory may have been moved or copied since.  Or this host has several, for different clients.
+    present = cluster.directory.resolve() / record.path
+    try:
+        losses = {path: _loss_at(cluster, path, store, record, entry) for path in (present, recorded)}
+        for path, loss in losses.items():
+            if loss is None:
+                return KnownFolder(store, record, path, None)
+    except OSError:  # It may be another user's.
+        return noted
+    path = recorded if store_ownership.is_directory_of(cluster, Path(record.directory)) else present
+    return KnownFolder(store, record, path, losses[path])
+
+
+def _loss_at(cluster: Cluster, folder: Path, store: bytes, record: FolderRecord, entry: IndexEntry) -> Loss | None:
+    """Return why a path does not lead to a store's data, or None if it does.  Raises OSError."""
+    try:
+        if store_id_of(folder) != store:
+            return Loss.REPLACED
+    except (FileNotFoundError, NotADirectoryError):
+        return Loss.GONE
+    except ValueError:
+        return Loss.REPLACED
+    if store_ownership.is_given_away(cluster, folder):
+        return Loss.HANDED_OVER
+    return Loss.EMPTIED if is_emptied(folder, record, entry) else None
