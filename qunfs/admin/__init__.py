@@ -6,6 +6,7 @@
 * ``membership_changes.py``, ``rebuild.py``, ``resize.py`` and ``upgrade.py`` change a running cluster.
 * ``compact.py`` and ``contents.py`` support maintenance of the replicas and the block servers.
 * ``inspect.py``, ``locks.py``, ``mounts.py`` and ``scan_reports.py`` report on objects, locks, mounts and scan results.
+* ``folders.py`` lists the lost contents folders, and gives them up.
 
 The subpackage ``health`` finds a cluster's problems, and decides whether a server can be spared.  ``metrics`` exports
 figures to Prometheus, and ``deploy`` generates units, manifests and alerts.

@@ -1,6 +1,7 @@
 """Query each replica separately about an object.  An ordinary query would repair the state to be inspected."""
 
 import os
+import struct
 from collections import defaultdict
 from typing import NamedTuple
 
@@ -10,11 +11,13 @@ from qunfs.admin.health.replicas import cause_of
 from qunfs.admin.health.status_queries import ANSWER_SECONDS_MAX
 from qunfs.base.formatting import plain, ways_out
 from qunfs.client.driver.client import QuClient
+from qunfs.client.vfs.folder_record import record_of
+from qunfs.client.vfs.folder_registers import FolderRecord
 from qunfs.cluster import Client
 from qunfs.cluster.credentials import credentials_of
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import nfsstat3
-from qunfs.objects.codes import NAME_MAX
+from qunfs.objects.codes import NAME_MAX, REPLICATED, STORE_BYTES
 from qunfs.objects.ids import ROOT, is_directory, is_valid, type_of
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import ReplicaHistory
@@ -23,6 +26,7 @@ from qunfs.protocol.model.messages import Query, QueryItem, QueryReply, QueryRes
 from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import OLDEST
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
 
 class ObjectReport(NamedTuple):
@@ -34,6 +38,10 @@ class ObjectReport(NamedTuple):
     """The object's attributes in each replica's newest version of it; empty unless it is a file system object."""
     silent: dict[int, str]
     """The reason why each remaining replica returned no history of the object."""
+    store: bytes = b""
+    """The store that has a file's contents, or empty if it has none or too few replicas agree."""
+    folder: FolderRecord | None = None
+    """The record of that store, if it is a contents folder that the cluster knows."""
 
 
 async def look_at(core: QuClient, client: Client, target: int | bytes) -> ObjectReport:
@@ -47,7 +55,28 @@ async def look_at(core: QuClient, client: Client, target: int | bytes) -> Object
     for server in results.keys() - histories.keys():
         is_buried = results[server].code is Code.GONE
         silent[server] = "has only a tombstone: it was removed long ago" if is_buried else "withholds its history"
-    return ObjectReport(obj, histories, {server: results[server].answer for server in histories}, silent)
+    report = ObjectReport(obj, histories, {server: results[server].answer for server in histories}, silent)
+    store = _agreed_store(core.cluster.quorums, report)
+    return report._replace(store=store, folder=None if store in (b"", REPLICATED) else await record_of(core, store))
+
+
+def _agreed_store(quorums: QuorumSystem, report: ObjectReport) -> bytes:
+    """Return the store in the newest version of a file that at least one correct replica reports."""
+    stores = {server: _store_in(report.obj, answer) for server, answer in report.answers.items()}
+    told = {server: (report.histories[server].head.src, store) for server, store in stores.items()}
+    for version in sorted(set(told.values()), reverse=True):
+        if quorums.exceeds_malevolent(mask_of([server for server in told if told[server] == version])):
+            return version[1]
+    return b""
+
+
+def _store_in(obj: int, answer: bytes) -> bytes:
+    """Return the store in one replica's answer to a GETATTR, or empty bytes."""
+    try:
+        attributes = parse_answer(answer).attributes(obj)
+    except (ValueError, TypeError, LookupError, struct.error):
+        return b""
+    return attributes.store if attributes and len(attributes.store) == STORE_BYTES else b""
 
 
 class _DirectQuerier:

@@ -198,6 +198,7 @@ def push(
     Exit codes: 0 moved, 4 some files stay local, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.contents import impatient
+    from qunfs.admin.folders import forget_pushed
     from qunfs.cli import contents_reports as reports
     from qunfs.cli.contents_operations import run
     from qunfs.client.blocks.encrypted_store import EncryptedStore
@@ -213,6 +214,8 @@ def push(
             )
 
     done = run(cluster, name, wait, work)
+    if not dry_run and not done.left:
+        forget_pushed(cluster, name, folder)
     if as_json:
         reports.print_json(done, dry_run=dry_run)
     else:

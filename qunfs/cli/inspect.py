@@ -24,8 +24,9 @@ def inspect(
 ) -> None:
     """Show an object's histories on all replicas.
 
-    This prints the histories side by side, classifies each record, and explains what a client would do next.  It
-    repairs nothing and needs no quorum.  Symbolic links within the file system are not followed.
+    This prints the histories side by side, classifies each record, and explains what a client would do next.  For a
+    file, it also says which client has the contents.  It repairs nothing and needs no quorum.  Symbolic links within
+    the file system are not followed.
 
     \b
     Example:

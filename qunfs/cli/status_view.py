@@ -179,7 +179,7 @@ def _print_problems(view: ClusterView, found: Sequence[Problem]) -> None:
     tell(f"{health.name}: {'a quorum answers, but writes fail' if has_only_quorum else headline(view.status)}")
     can_start = not failing_to_start(view)
     for one, line in _problem_lines(found):
-        is_whole = one.code in _UNWRAPPED or (can_start and actions_of(one._steps) == {Do.UP})
+        is_whole = one.code in (*_UNWRAPPED, Code.FOLDER_LOST) or (can_start and actions_of(one._steps) == {Do.UP})
         (tell_whole if is_whole else tell)(line)
     if has_upkeep_exited(view) and can_start and not any(Do.UP in actions_of(one._steps) for one in found):
         tell(view._text(note("upkeep (gc, scrubs and snapshots) has exited"), Step(Do.UP, "start it:")))

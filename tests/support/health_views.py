@@ -12,6 +12,8 @@ from qunfs.admin.health.view import (
     ResizeProgress,
     ResizeStage,
 )
+from qunfs.client.vfs.folder_registers import Loss
+from qunfs.client.vfs.lost_folders import KnownFolder
 from qunfs.host import disks
 from qunfs.maintenance.snapshots.catalog import CatalogEntry
 from qunfs.maintenance.upkeep.schedule import JobRecord
@@ -78,6 +80,7 @@ CASES = {
     "CONTENTS_NOT_FETCHED": {"records": PublishedRecords(True, _missing_cause="load")},
     "CONTENTS_UNCONFIRMED": {"records": PublishedRecords(True, _missing_cause="unverified")},
     "FILES_UNREADABLE": {"records": PublishedRecords(True, {"lost_files": 3})},
+    "FOLDER_LOST": {"lost_folders": [KnownFolder(bytes(16), SimpleNamespace(client="c", host="h"), "/f", Loss.GONE)]},
     "SNAPSHOTS_DAMAGED": {"records": PublishedRecords(True, {"damaged_snapshots": 1})},
     "COPIES_MISSING": {"records": PublishedRecords(True, {"short": 1})},
     "BLOCK_SERVER_ACCUSED": {"records": PublishedRecords(True, {"suspects": [{"server": 0, "evidence": "malformed"}]})},

@@ -119,6 +119,7 @@ class Code(Enum):
         NONE,
         Step(Do.SCRUB, "restore or remove the files that a scrub lists, then scrub again:"),
     )
+    FOLDER_LOST = WARNING, NONE, note("restore it"), Step(Do.GIVE_UP_FOLDER, "give it up:", argument="FOLDER", joint=OR)
     SNAPSHOTS_DAMAGED = WARNING, NONE, note("take a new snapshot"), Step(Do.SCRUB, "to list the damaged ones, run:")
     COPIES_MISSING = WARNING, NONE, Step(Do.SCRUB, "when the block servers work, run:", argument="--quick")
     BLOCK_SERVER_ACCUSED = WARNING, NONE, Step(Do.REPLACE, condition="a scrub by a trusted client confirms this")

@@ -7,6 +7,7 @@ from typing import Any
 
 import trio
 
+from qunfs.admin import folders
 from qunfs.admin.health import accusations, direct_queries, proofs
 from qunfs.admin.health.probe import run_probe
 from qunfs.admin.health.replicas import (
@@ -120,6 +121,9 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
     async def ask_blocks() -> None:
         view.blocks = await trio.to_thread.run_sync(block_servers, cluster, keys, seconds, abandon_on_cancel=True)
 
+    async def find_lost_folders(name: str) -> None:
+        view.lost_folders = await folders.collect(cluster, name, seconds)
+
     async def ask_all() -> None:
         async with trio.open_nursery() as nursery:
             if view.probe:
@@ -136,7 +140,9 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
         if client is not None and not what_is_missing(view.status):
             # Accusations are never deleted, so those of a silent server may be from before a rebuild.
             last_empty = proofs._last_empty_of(view.status, incarnations)
-            view.accusations = await accusations.collect(cluster, client, incarnations, seconds, last_empty)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(find_lost_folders, client)
+                view.accusations = await accusations.collect(cluster, client, incarnations, seconds, last_empty)
         if client is not None and cluster.client(client).may_act_for_root and (listings := view.snapshots()):
             try:
                 with move_on_if_stalled(seconds):

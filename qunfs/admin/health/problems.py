@@ -231,6 +231,8 @@ def _of_clients(view: ClusterView) -> Iterator[Problem]:
     for record, command in view.killed_mounts:
         text = f"{record.mountpoint} (process {record.pid}, {record.client}) was killed"
         yield Problem(Code.MOUNT_KILLED, None, text, _steps=(Step(Do.UNMOUNT, "first:", argument=command),))
+    for folder in view.lost_folders:
+        yield Problem(Code.FOLDER_LOST, None, str(folder), _steps=folder.remedy())
 
 
 def _of_growth(view: ClusterView) -> Iterator[Problem]:

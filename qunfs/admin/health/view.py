@@ -8,6 +8,7 @@ from qunfs.admin.health.codes import Problem
 from qunfs.admin.health.replicas import ClusterStatus, Suspect
 from qunfs.base._steps import Remedy, Step, Steps, text_of, without_admin
 from qunfs.base.formatting import counted
+from qunfs.client.vfs.lost_folders import KnownFolder
 from qunfs.cluster import Client, Cluster
 from qunfs.host.mounts import MountRecord
 from qunfs.maintenance.snapshots.catalog import CatalogEntry, believed
@@ -103,6 +104,7 @@ class ClusterView:
     """The proofs against servers that this machine remembers."""
     accusations: list[Suspect] = field(default_factory=list)
     """The proofs that clients claim to have."""
+    lost_folders: list[KnownFolder] = field(default_factory=list)
     client: Client | None = None
     """The client that has asked."""
     missing_disks: dict[int, Remedy] = field(default_factory=dict)

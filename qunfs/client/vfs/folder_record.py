@@ -16,6 +16,7 @@ import trio
 
 from qunfs.base._steps import text_of
 from qunfs.base.exception_groups import main_error
+from qunfs.base.paths import sync_directory
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.nurseries import background
 from qunfs.client.driver.registers import Registers
@@ -142,7 +143,7 @@ class FolderRecorder:
         """Judge this mount's own folder where it is now, and not where its record says."""
         if one.store != self._store.identity:
             return one
-        is_emptied = lost_folders.is_emptied(self._store.pinned, one.record, index[one.store])
+        is_emptied = lost_folders.is_emptied(self._store.pinned, index[one.store])
         return one._replace(path=self._path, loss=Loss.EMPTIED if is_emptied else None)
 
     def _warnings(self, registers: Registers, known: list[KnownFolder]) -> list[str]:
@@ -166,9 +167,11 @@ class FolderRecorder:
         entry = (await read_index(registers, client)).get(own)
         is_intact = self._look_at_folder(registers, entry)
         # A kill leaves no time to say that the first file has been written.
-        may_hold_data = self._sample != 0 or (self._adds_data and not is_finished) or not is_intact
+        may_hold_data = self._sample != 0 or (self._adds_data and not is_finished)
+        if not is_intact:  # A loss must stay known, unless it has been given up.
+            may_hold_data = entry is not None
         await write_record(registers, own, self._record(registers.cluster, may_hold_data, run, mark, is_finished))
-        if entry is None and may_hold_data and is_intact:  # A damaged folder without an entry has been given up.
+        if entry is None and may_hold_data:
             await change_index(registers, client, {own: IndexEntry()})
         elif entry == IndexEntry() and not may_hold_data:
             await change_index(registers, client, {own: None})
@@ -190,14 +193,19 @@ class FolderRecorder:
         )
 
     def _look_at_folder(self, registers: Registers, entry: IndexEntry | None) -> bool:
-        """Renew the folder's path and sample.  If it has been deleted or emptied, keep them and return False."""
+        """Renew the folder's path and sample.  If it is deleted or has nothing in ``data/``, return False."""
         folder = self._store.pinned
         if not (folder / "store").exists() or not (folder / "data").is_dir():
             return False
         usual = registers.cluster.contents_directory(registers.principal.name).absolute()
         # Prefer a path through the user's links, which may lead to another disk later.
         self._path = next((path for path in (usual, self._path) if _is_same(path, folder)), folder.resolve())
-        if entry == IndexEntry() and lost_folders.lacks_data(folder, self._sample):
+        if entry != IndexEntry() and self._adds_data and lost_folders.lacks_data(folder):
+            # From now on, an empty data/ shows a loss.  A full or read-only disk takes no files either.
+            with suppress(OSError), self._store.as_owner:
+                (folder / "data/00").mkdir(mode=0o700)
+                sync_directory(folder / "data")
+        if lost_folders.lacks_data(folder):
             return False
         self._sample = lost_folders.any_object_in(folder)
         return True

@@ -49,7 +49,7 @@ class KnownFolder(NamedTuple):
         in_the_way = self.loss is Loss.REPLACED
         restore = "unmount, move the new folder away and restore the old one" if in_the_way else "restore it"
         return (
-            note(f"{restore} (docs/guides/backup.md)"),
+            note(f"{restore} (docs/guides/recovery.md)"),
             note("mount it once with --contents", "it was moved"),
             Step(
                 Do.GIVE_UP_FOLDER, condition="its files are lost for good", argument=plain(shlex.quote(str(self.path)))
@@ -92,20 +92,20 @@ def any_object_in(folder: Path) -> int:
     return 0
 
 
-def lacks_data(folder: Path, sample: int) -> bool:
-    """Return whether a folder has lost all of ``data/``.  ``sample`` is from its record.  Raises OSError.
+def lacks_data(folder: Path) -> bool:
+    """Return whether a folder's ``data/`` is missing or empty.  Raises OSError.
 
-    Removing files leaves their subdirectories, so a folder that once had a file always has one.
+    Removing files leaves their subdirectories, and a folder gets one before it enters an index.
     """
     try:
-        return not any((folder / "data").iterdir()) and sample != 0
+        return not any((folder / "data").iterdir())
     except (FileNotFoundError, NotADirectoryError):
         return True
 
 
-def is_emptied(folder: Path, record: FolderRecord, entry: IndexEntry) -> bool:
+def is_emptied(folder: Path, entry: IndexEntry) -> bool:
     """Return whether a folder has lost its files and not got them back.  New ones do not count.  Raises OSError."""
-    if lacks_data(folder, record.sample):
+    if lacks_data(folder):
         return True
     if entry.loss is not Loss.EMPTIED:
         return False
@@ -142,7 +142,7 @@ def _examine(cluster: Cluster, store: bytes, record: FolderRecord, entry: IndexE
     # The cluster's directory may have been moved or copied since.  Or this host has several, for different clients.
     present = cluster.directory.resolve() / record.path
     try:
-        losses = {path: _loss_at(cluster, path, store, record, entry) for path in (present, recorded)}
+        losses = {path: _loss_at(cluster, path, store, entry) for path in (present, recorded)}
         for path, loss in losses.items():
             if loss is None:
                 return KnownFolder(store, record, path, None)
@@ -152,7 +152,7 @@ def _examine(cluster: Cluster, store: bytes, record: FolderRecord, entry: IndexE
     return KnownFolder(store, record, path, losses[path])
 
 
-def _loss_at(cluster: Cluster, folder: Path, store: bytes, record: FolderRecord, entry: IndexEntry) -> Loss | None:
+def _loss_at(cluster: Cluster, folder: Path, store: bytes, entry: IndexEntry) -> Loss | None:
     """Return why a path does not lead to a store's data, or None if it does.  Raises OSError."""
     try:
         if store_id_of(folder) != store:
@@ -163,4 +163,4 @@ def _loss_at(cluster: Cluster, folder: Path, store: bytes, record: FolderRecord,
         return Loss.REPLACED
     if store_ownership.is_given_away(cluster, folder):
         return Loss.HANDED_OVER
-    return Loss.EMPTIED if is_emptied(folder, record, entry) else None
+    return Loss.EMPTIED if is_emptied(folder, entry) else None

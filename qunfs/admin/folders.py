@@ -1,0 +1,95 @@
+"""List the lost contents folders of all clients, and make the cluster forget a folder."""
+
+import os
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, TypeVar
+
+import trio
+
+from qunfs.base.exception_groups import main_error
+from qunfs.base.formatting import ways_out
+from qunfs.client.driver.registers import Registers
+from qunfs.client.driver.timeouts import move_on_if_stalled
+from qunfs.client.vfs.folder_registers import change_index, connected, read_index
+from qunfs.client.vfs.lost_folders import KnownFolder, known_folders, store_id_of
+from qunfs.cluster import Client, Cluster
+from qunfs.protocol.model.errors import LocalError, QunfsError
+
+_PATIENCE_S: Final = 10.0
+
+T = TypeVar("T")
+
+
+async def collect(cluster: Cluster, client: str, seconds: float) -> list[KnownFolder]:
+    """Return the lost folders whose records can be read in time."""
+    found: list[KnownFolder] = []
+
+    async def read(owner: Client) -> None:
+        try:
+            with move_on_if_stalled(seconds):
+                found.extend(await _lost_by(registers, owner))
+        except* QunfsError:  # The servers' problems are reported anyway.
+            pass
+
+    async with connected(cluster, client) as registers, trio.open_nursery() as nursery:
+        for owner in _owners(registers):
+            nursery.start_soon(read, owner)
+    return sorted(found, key=lambda one: (one.record.client, one.record.host, one.path, one.store))
+
+
+def give_up(cluster: Cluster, client: str | None, folder: Path) -> list[KnownFolder]:
+    """Forget the lost folders at a path, and return them.  Raises QunfsError, also if there are none."""
+
+    async def work(registers: Registers) -> list[KnownFolder]:
+        found = []
+        for owner in _owners(registers):
+            if lost := [one for one in await _lost_by(registers, owner) if _is_same_place(one.path, folder)]:
+                await change_index(registers, owner.name, dict.fromkeys(one.store for one in lost))
+                found += lost
+        return found
+
+    if cluster.client(client).rights != "rw":
+        raise LocalError(f"{cluster.client(client).name} may only read: use a --client that may write")
+    if found := _run(cluster, client, work):
+        return found
+    raise LocalError(f"{folder} is not a lost contents folder: give a path that qunfs status shows on this machine")
+
+
+def forget_pushed(cluster: Cluster, client: str, folder: Path) -> None:
+    """Forget a folder whose files are all on the block servers, so that it may be deleted."""
+
+    async def work(registers: Registers) -> None:
+        for owner in _owners(registers):
+            await change_index(registers, owner.name, {store: None})
+
+    with suppress(QunfsError, OSError, ValueError):  # If it is deleted, status says how to give it up.
+        store = store_id_of(folder)
+        _run(cluster, client, work)
+
+
+def _owners(registers: Registers) -> list[Client]:
+    """Return the clients whose folders concern the one that asks.  A confined one can change only its own records."""
+    return [registers.principal] if registers.principal.volume else list(registers.cluster.clients)
+
+
+async def _lost_by(registers: Registers, owner: Client) -> list[KnownFolder]:
+    return [one for one in await known_folders(registers, owner, await read_index(registers, owner.name)) if one.loss]
+
+
+def _is_same_place(path: Path, other: Path) -> bool:
+    return os.path.realpath(path) == os.path.realpath(other)
+
+
+def _run(cluster: Cluster, client: str | None, work: Callable[[Registers], Awaitable[T]]) -> T:
+    async def run() -> T:
+        async with connected(cluster, client) as registers:
+            with move_on_if_stalled(_PATIENCE_S):
+                return await work(registers)
+        raise LocalError(f"too few servers answer; {ways_out(cluster.directory)}")
+
+    try:
+        return trio.run(run)
+    except BaseExceptionGroup as group:
+        raise main_error(group) from None
