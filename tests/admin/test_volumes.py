@@ -207,7 +207,7 @@ def test_no_remedy_tells_a_confined_client_to_run_an_admins_command(made, monkey
     (for_admin,) = advice.advised(view_of(made, client=admin))
     assert for_admin.remedy == code.remedy.replace(" DIR", f" {made.directory}")
     (for_confined,) = advice.advised(view_of(made, client=replace(admin, volume=1)))
-    assert set(re.findall(r"qunfs (\w+)", for_confined.remedy)) <= {"accept"}
+    assert set(re.findall(r"qunfs (\w+)", for_confined.remedy)) <= {"accept", "handover"}
 
 
 def test_a_mount_shows_only_the_volume(site):

@@ -16,7 +16,8 @@ from pathlib import Path
 import pytest
 
 REWORDED = re.compile(
-    r"/qunfs/(admin/(health/\w+|upgrade)|cli/(remedies|replica_view)|host/disks|base/(paths|_steps)|net/_causes)\.py$"
+    r"/qunfs/(admin/(health/\w+|upgrade)|cli/(remedies|replica_view)|client/vfs/lost_folders|host/disks"
+    r"|base/(paths|_steps)|net/_causes)\.py$"
 )
 CODES = {"not running", "wrong certificate", "another cluster.toml", "unknown host", "timed out"}
 """Values in the JSON, and the system's words."""
