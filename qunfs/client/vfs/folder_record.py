@@ -47,6 +47,8 @@ TEMPORARY: Final = "temporary"
 
 _PATIENCE_S: Final = 5.0
 """Time that the servers get for each request.  The file system works without the record."""
+_LAST_PATIENCE_S: Final = 3.0
+"""The same at the end, where it must be shorter than the wait of ``qunfs umount`` for the process."""
 _RETELL_S: Final = 60.0
 """Minimum time between two log lines about the place of the same store."""
 
@@ -55,7 +57,7 @@ T = TypeVar("T")
 
 async def record_of(core: QuClient, store: bytes) -> FolderRecord | None:
     """Return the record of any client's store, or None if it is not known or cannot be read now."""
-    return await _exchange(core, partial(find_record, store=store), logging.DEBUG)
+    return await _exchange(core, partial(find_record, store=store), level=logging.DEBUG)
 
 
 @asynccontextmanager
@@ -104,9 +106,10 @@ class FolderRecorder:
         core = self._core
         if core is None or core.principal.rights != "rw" or self._is_temporary():
             return
+        write = partial(self._write, run=run, mark=mark, is_finished=is_finished)
         with trio.CancelScope(shield=is_finished):
             async with self._updating:
-                await _exchange(core, partial(self._write, run=run, mark=mark, is_finished=is_finished))
+                await _exchange(core, write, _LAST_PATIENCE_S if is_finished else _PATIENCE_S)
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -237,13 +240,16 @@ async def _log_place(core: QuClient, store: bytes) -> None:
 
 
 async def _exchange(
-    core: QuClient, work: Callable[[Registers], Awaitable[T]], level: int = logging.WARNING
+    core: QuClient,
+    work: Callable[[Registers], Awaitable[T]],
+    seconds: float = _PATIENCE_S,
+    level: int = logging.WARNING,
 ) -> T | None:
     """Run work on the registers as the client of ``core``.  Log a failure or a timeout, and return None then."""
     reason = "too few servers answer"
     if not core.cluster.quorums.exceeds_faulty(mask_of(core.unreached())):
         try:
-            with move_on_if_stalled(_PATIENCE_S):
+            with move_on_if_stalled(seconds):
                 async with connected(core.cluster, core.principal.name) as registers:
                     return await work(registers)
         except* (QunfsError, OSError) as errors:
