@@ -21,6 +21,7 @@ from typing import Any, Final, NoReturn
 
 from qunfs import cluster
 from qunfs.bench.clocks import REAL_TIME, Clocks
+from qunfs.client.vfs.folder_record import TEMPORARY
 from qunfs.cluster import Cluster
 from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.host import mounts, processes
@@ -251,6 +252,8 @@ def mount(system: System, options: str = "", client: str | None = None) -> None:
     # Use a separate contents folder, because the client's own may hold its files and unsent updates.
     if guest := system.guest:
         folder = system.directory / "contents"
+        folder.mkdir(exist_ok=True)
+        (folder / TEMPORARY).touch()
         arguments += ["-o", f"subdir={guest.subdir}", "--client", guest.client, "--contents", str(folder)]
     run_command(system, "mount", str(system.mountpoint), *arguments)
 

@@ -114,6 +114,8 @@ class ContentStore:
             self._numbers = count()
             self.freeing: Final = BackgroundFreer()
             self._was_read_only = False
+            self.tell_where: Callable[[bytes], None] = lambda _: None
+            """Called with the id of another store, to log which client has that."""
             self.cuts: Final = PowerCuts(self.pinned)
             self.outdated: Final = OutdatedContents(self.pinned, self.cuts)
             self.syncing: Final = SyncTracker(self.pinned, self._path, self.cuts, self.outdated.save)

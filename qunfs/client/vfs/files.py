@@ -162,6 +162,7 @@ class FileTable:
             uuid.UUID(bytes=known.store),
             uuid.UUID(bytes=self._contents.identity),
         )
+        self._contents.tell_where(known.store)
         raise StatusError(nfsstat3.NFS3ERR_REMOTE)
 
     def learn(self, attributes: fattr3 | None, asked: float) -> None:

@@ -70,6 +70,7 @@ async def recording(
     """
     async with background() as tasks:
         recorder = FolderRecorder(core, store, tasks)
+        store.tell_where = recorder.tell_where
         for line in await recorder.start():
             log.warning("%s", line)
             warn(line)

@@ -4,6 +4,7 @@ import os
 import shlex
 import shutil
 import socket
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -251,3 +252,13 @@ def test_the_stored_form_and_the_word_of_another_host(site):
         assert store(RECORD.replace(old, new), INDEX)[0] is None
     for index in (b"[]", b"\xff", b'{"00": [null, 1]}', INDEX.replace(b"gone", b"?"), INDEX.replace(b", 7", b"")):
         assert store(RECORD, index)[1] == {}
+
+
+def test_the_log_names_the_client_that_has_a_file(site):
+    write(site, "--client", "client-2")
+    with mounted(site.c, site.m):
+        with pytest.raises(OSError, match="remote"):
+            (site.m / "f").read_text()
+        (record,) = mounts.records(site.made)
+        line = f"{site.made.contents_directory('client-2')} of client client-2"
+        eventually(lambda: line in Path(record.log).read_text())
