@@ -112,6 +112,8 @@ class ContentStore:
             self._numbers = count()
             self.freeing: Final = BackgroundFreer()
             self._was_read_only = False
+            self.tell_where: Callable[[bytes], None] = lambda _: None
+            """Called with the id of another store, to log which client has that."""
             self.cuts: Final = PowerCuts(self.pinned)
             self._outdated = _read_outdated(self.pinned / "outdated.json")
             self.index: Final = ContentIndex(self._data)
