@@ -133,8 +133,7 @@ async def serve(
         mode = options.delegations if options.attr_timeout and options.entry_timeout else Mode.NONE
         try:
             async with (
-                recording(client, store, warn) as recorder,
-                recorder.running(),
+                recording(client, store, warn),
                 writing_back(client, mode, store.pinned, store.identity, outbox_of(client, blocks)) as write_back,
                 store.serving(),
                 replicating(blocks, store.pinned, write_back.outbox, for_mount=True) as replication,

@@ -138,8 +138,7 @@ async def _run(request: NfsRequest, access: ExportChecker, throttle: Throttle) -
         mode = Mode.WRITE_THROUGH if request.delegations else Mode.NONE
         with contextlib.closing(await _contents(request)) as store:
             async with (
-                recording(core, store) as recorder,
-                recorder.running(),
+                recording(core, store),
                 block_access(request.cluster, request.client) as (blocks, block_store),
                 writing_back(core, mode, store.pinned, store.identity, outbox_of(core, block_store)) as write_back,
                 store.serving(),

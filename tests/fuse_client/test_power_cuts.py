@@ -83,7 +83,7 @@ def check(here):
 
 @pytest.fixture(scope="module")
 def site():
-    with running_site(clients=16) as made:
+    with running_site(clients=17) as made:
         yield made
 
 
@@ -132,6 +132,22 @@ def test_new_files_have_their_own_bytes_or_fewer_and_none_of_removed_ones(site, 
         mount.start()
         assert [name for name, data in written.items() if not data.startswith((here / name).read_bytes())] == []
         assert (here / "new-29").read_bytes() == written["new-29"]
+        mount.umount()
+
+
+def test_a_disk_that_is_set_back_to_a_snapshot_has_had_no_power_cut(site, tmp_path):
+    with mounted(site, tmp_path, "") as (disk, mount):
+        here = mount.delegated()
+        for name in ("changed", "kept"):
+            save(here / name, b"balance 100")
+        with disk.cut():
+            (here / "changed").write_bytes(b"balance 999")
+            mount.umount()
+        said("fsck", site.cluster.directory, "--contents", mount.contents, code=1)
+        mount.start()
+        assert (here / "kept").read_bytes() == b"balance 100"
+        with pytest.raises(OSError, check=lambda error: error.errno == errno.EIO):
+            (here / "changed").read_bytes()
         mount.umount()
 
 

@@ -60,21 +60,30 @@ async def record_of(core: QuClient, store: bytes) -> FolderRecord | None:
     return await _exchange(core, partial(find_record, store=store), level=logging.DEBUG)
 
 
+async def compare_mark(core: QuClient, store: ContentStore) -> None:
+    """Let a tool that opens a folder tell a power cut from a snapshot of the disk, as a mount does."""
+    if store.cuts.is_new and (record := await record_of(core, store.identity)):
+        store.cuts.compare_mark(record.mark)
+
+
 @asynccontextmanager
 async def recording(
     core: QuClient | None, store: ContentStore, warn: Callable[[str], None] = lambda _: None
-) -> AsyncIterator["FolderRecorder"]:
-    """Read a folder's record, and yield its keeper.  Without ``core``, as for a snapshot, that does nothing.
+) -> AsyncIterator[None]:
+    """Keep a folder's record during the block, in which the folder is served.  Without ``core``, do nothing.
 
     Warnings about the client's lost folders are logged, and passed to ``warn``.
     """
     async with background() as tasks:
         recorder = FolderRecorder(core, store, tasks)
-        store.tell_where = recorder.tell_where
+        store.tell_where, store.syncing.publish = recorder.tell_where, recorder.update
         for line in await recorder.start():
             log.warning("%s", line)
             warn(line)
-        yield recorder
+        try:
+            yield
+        finally:
+            await recorder.update(is_finished=True)
 
 
 class FolderRecorder:
@@ -84,8 +93,8 @@ class FolderRecorder:
         self._core = core
         self._store = store
         self._tasks = tasks
-        self.previous: FolderRecord | None = None
-        """The record as it was before this start, or None if it is not known."""
+        self._mark = 0
+        """The mark in the record before this start."""
         self._sample = 0
         self._path = store.folder.absolute()
         # A mount keeps writing local contents if the cluster begins to replicate them.
@@ -99,7 +108,7 @@ class FolderRecorder:
             return []
         return await _exchange(self._core, self._start) or []
 
-    async def update(self, run: int, mark: int, is_finished: bool) -> None:
+    async def update(self, is_finished: bool = False) -> None:
         """Write the record, if this client may write.  Log a failure.
 
         The update with ``is_finished`` also works in a cancelled task.  None waits long for servers that are down.
@@ -107,19 +116,10 @@ class FolderRecorder:
         core = self._core
         if core is None or core.principal.rights != "rw" or self._is_temporary():
             return
-        write = partial(self._write, run=run, mark=mark, is_finished=is_finished)
+        write = partial(self._write, is_finished=is_finished)
         with trio.CancelScope(shield=is_finished):
             async with self._updating:
                 await _exchange(core, write, _LAST_PATIENCE_S if is_finished else _PATIENCE_S)
-
-    @asynccontextmanager
-    async def running(self) -> AsyncIterator[None]:
-        """Write the record at the start and the end of a block, with an unknown run."""
-        await self.update(0, 0, False)
-        try:
-            yield
-        finally:
-            await self.update(0, 0, True)
 
     def tell_where(self, store: bytes) -> None:
         """Log in the background which client has another store."""
@@ -133,15 +133,16 @@ class FolderRecorder:
 
     async def _start(self, registers: Registers) -> list[str]:
         client, own = registers.principal, self._store.identity
-        self.previous = await read_record(registers, own)
-        self._sample = self.previous.sample if self.previous else 0
+        if previous := await read_record(registers, own):
+            self._sample, self._mark = previous.sample, previous.mark
+            self._store.cuts.compare_mark(previous.mark)
         index = await read_index(registers, client.name)
         known = [self._corrected(one, index) for one in await lost_folders.known_folders(registers, client, index)]
         noted = {one.store: _entry_for(one, index[one.store]) for one in known}
         changes = {store: entry for store, entry in noted.items() if entry != index[store]}
         if changes and client.rights == "rw":
             await change_index(registers, client.name, changes)
-        return self._warnings(registers, known)
+        return self._warnings(registers, known, previous is None)
 
     def _corrected(self, one: KnownFolder, index: Index) -> KnownFolder:
         """Judge this mount's own folder where it is now, and not where its record says."""
@@ -150,12 +151,12 @@ class FolderRecorder:
         is_emptied = lost_folders.is_emptied(self._store.pinned, index[one.store])
         return one._replace(path=self._path, loss=Loss.EMPTIED if is_emptied else None)
 
-    def _warnings(self, registers: Registers, known: list[KnownFolder]) -> list[str]:
+    def _warnings(self, registers: Registers, known: list[KnownFolder], is_new: bool) -> list[str]:
         cluster = registers.cluster
         lost = [one for one in known if one.loss]
         lines = [f"{one}: {text_of(one.remedy(), cluster.directory)}" for one in lost]
         others = [one for one in known if not one.loss and one.store != self._store.identity]
-        if self.previous is None and self._adds_data and not lost_folders.any_object_in(self._store.pinned):
+        if is_new and self._adds_data and not lost_folders.any_object_in(self._store.pinned):
             new = f"{self._path} is a new contents folder"
             if lost:
                 lines.insert(0, f"{new}, and cannot serve the files of the old one")
@@ -166,7 +167,7 @@ class FolderRecorder:
                 log.info("%s, and %s", new, others[-1])
         return lines
 
-    async def _write(self, registers: Registers, run: int, mark: int, is_finished: bool) -> None:
+    async def _write(self, registers: Registers, is_finished: bool) -> None:
         client, own = registers.principal.name, self._store.identity
         entry = (await read_index(registers, client)).get(own)
         is_intact = self._look_at_folder(registers, entry)
@@ -174,13 +175,13 @@ class FolderRecorder:
         may_hold_data = self._sample != 0 or (self._adds_data and not is_finished)
         if not is_intact:  # A loss must stay known, unless it has been given up.
             may_hold_data = entry is not None
-        await write_record(registers, own, self._record(registers.cluster, may_hold_data, run, mark, is_finished))
+        await write_record(registers, own, self._record(registers.cluster, may_hold_data))
         if entry is None and may_hold_data:
             await change_index(registers, client, {own: IndexEntry()})
         elif entry == IndexEntry() and not may_hold_data:
             await change_index(registers, client, {own: None})
 
-    def _record(self, cluster: Cluster, may_hold_data: bool, run: int, mark: int, is_finished: bool) -> FolderRecord:
+    def _record(self, cluster: Cluster, may_hold_data: bool) -> FolderRecord:
         assert self._core is not None
         host, machine = lost_folders.this_host()
         return FolderRecord(
@@ -191,9 +192,7 @@ class FolderRecorder:
             path=str(_relative(self._path, cluster.directory)),
             may_hold_data=may_hold_data,
             sample=self._sample,
-            run=run,
-            mark=mark,
-            is_finished=is_finished,
+            mark=max(self._mark, self._store.cuts.mark),
         )
 
     def _look_at_folder(self, registers: Registers, entry: IndexEntry | None) -> bool:

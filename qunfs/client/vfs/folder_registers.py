@@ -48,11 +48,8 @@ class FolderRecord:
     may_hold_data: bool
     sample: int
     """The id of one object that had a content file in the folder, or 0."""
-    run: int
-    """The random id of one start of a mount or NFS server, or 0 if it is unknown."""
     mark: int
-    """The version number up to which that run has synced everything."""
-    is_finished: bool
+    """The number up to which the folder's versions were synced: see power_cuts.py."""
 
 
 class Loss(StrEnum):

@@ -44,8 +44,8 @@ class SyncTracker:
 
     def __init__(self, folder: Path, index: ContentIndex, cuts: PowerCuts) -> None:
         self._folder, self._index, self._cuts = folder, index, cuts
-        self.publish: Callable[[int], Awaitable[None]] | None = None
-        """The function that stores each new mark on the replicas."""
+        self.publish: Callable[[], Awaitable[None]] | None = None
+        """The function that stores a new mark on the replicas.  The caller stores the last one."""
         self._round = 0
         self._unsynced: dict[Part, int] = {}
         """Map from each unsynced file or directory to the number of syncs that had started before its last change."""
@@ -240,8 +240,8 @@ class SyncTracker:
         """Record a mark in ``power.json`` and then on the replicas, which are thus never ahead after a power cut."""
         is_new = mark != self._cuts.mark
         await trio.to_thread.run_sync(self._cuts.note, since, mark)
-        if is_new and self.publish is not None:
-            await self.publish(mark)
+        if is_new and since is not None and self.publish is not None:
+            await self.publish()
 
     async def checkpoint(self, is_last: bool = False) -> None:
         """Sync everything written so far, and record that in ``power.json``."""

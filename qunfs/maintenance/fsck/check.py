@@ -1,6 +1,6 @@
 """Run a file system check: list all objects, walk the tree, confirm suspected faults, and optionally repair them."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -51,6 +51,8 @@ class Check:
     open_folder: Callable[[Path], ContentStore] = ContentStore
     on_contradiction: Callable[[int], None] = lambda _server: None
     """Called with a replica's number as soon as it is proven to contradict the others."""
+    compare_mark: Callable[[ContentStore], Awaitable[None]] | None = None
+    """The function that compares the opened folder with its record on the replicas."""
 
     async def run(self) -> Report:
         """Run the check, with repairs if ``repair`` is set.  Raise LocalError if too few replicas reply."""
@@ -107,6 +109,8 @@ class Check:
             report.notes.append(f"contents were not checked: {error}")
             return
         try:
+            if self.compare_mark is not None:
+                await self.compare_mark(check.store)
             faults = await check.faults(book)
             if self.repair:
                 check.move_aside(faults)

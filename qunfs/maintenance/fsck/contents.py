@@ -38,7 +38,7 @@ class ContentsCheck:
         self, folder: Path, core: QueryUpdate, open_folder: Callable[[Path], ContentStore] = ContentStore
     ) -> None:
         self._folder, self._core = folder, core
-        self._store = open_folder(folder)
+        self.store = open_folder(folder)
         self.files = 0
         self.shortened: list[int] = []
         """Ids of files whose unsynced tail was lost in a power cut.  They remain usable, so this is not a fault."""
@@ -51,7 +51,7 @@ class ContentsCheck:
 
     def close(self) -> None:
         """Release the folder's lock."""
-        self._store.close()
+        self.store.close()
 
     async def faults(self, book: ScanDatabase) -> list[Fault]:
         """Return faults for orphaned content files, and for files whose contents are missing, short or outdated."""
@@ -91,7 +91,7 @@ class ContentsCheck:
                 text = "the object is not a regular file"
             elif attributes.store == REPLICATED:
                 text = "the file's contents are now replicated, and this copy is left over"
-            elif attributes.store not in (b"", self._store.identity):
+            elif attributes.store not in (b"", self.store.identity):
                 text = "the file's contents are now in another client's folder"
             else:
                 text = ""
@@ -103,12 +103,12 @@ class ContentsCheck:
 
     def _path(self, attributes: fattr3) -> Path:
         """Return the content file that a mount would use, if a restore has left several."""
-        self._store.index.choose(attributes.fileid, attributes.generation)
-        return self._folder / Path(self._store.index.path(attributes.fileid)).relative_to(self._store.pinned)
+        self.store.index.choose(attributes.fileid, attributes.generation)
+        return self._folder / Path(self.store.index.path(attributes.fileid)).relative_to(self.store.pinned)
 
     def _outdated(self, attributes: fattr3) -> list[Fault]:
         with self._opened(attributes.fileid) as fd:
-            found, size = compare(self._store, attributes, fd)
+            found, size = compare(self.store, attributes, fd)
         if found is not ContentState.OUTDATED:
             return []
         kind = Kind.SHORT_CONTENTS if size < attributes.size else Kind.OUTDATED_CONTENTS
@@ -117,21 +117,21 @@ class ContentsCheck:
 
     async def _missing(self, book: ScanDatabase) -> list[Fault]:
         query = "SELECT id, size FROM object WHERE state = 1 AND type = 1 AND size > 0 AND store = ?"
-        suspected = [obj for obj, size in book.each(query, self._store.identity) if self._size(obj) < size]
+        suspected = [obj for obj, size in book.each(query, self.store.identity) if self._size(obj) < size]
         found = []
         for start in range(0, len(suspected), _TOGETHER):
             some = suspected[start : start + _TOGETHER]
             calls = [query_call(SUPERUSER, "attr.getattr", obj) for obj in some]
             for obj, reply in zip(some, await replies(self._core, calls), strict=True):
                 attributes = None if reply is None else attributes_in(reply, obj)
-                if attributes is not None and attributes.store == self._store.identity:
+                if attributes is not None and attributes.store == self.store.identity:
                     found += self._check_size(attributes)
         return found
 
     def _check_size(self, attributes: fattr3) -> list[Fault]:
         """Compare a file's attributes with its content file, and return a fault if data is missing."""
         with self._opened(attributes.fileid) as fd:
-            found, size = compare(self._store, attributes, fd)
+            found, size = compare(self.store, attributes, fd)
         if found is ContentState.SHORTENED:
             self.shortened.append(attributes.fileid)
         if found is not ContentState.DAMAGED:
@@ -151,7 +151,7 @@ class ContentsCheck:
 
     @contextmanager
     def _opened(self, obj: int) -> Iterator[int | None]:
-        fd = self._store.open(obj)
+        fd = self.store.open(obj)
         try:
             yield fd
         finally:
@@ -165,8 +165,8 @@ class ContentsCheck:
             if fault.kind is not Kind.CONTENTS:
                 continue
             try:
-                with self._store.as_owner:
-                    (self._store.pinned / ASIDE).mkdir(mode=0o700, exist_ok=True)
+                with self.store.as_owner:
+                    (self.store.pinned / ASIDE).mkdir(mode=0o700, exist_ok=True)
                 Path(fault.path).rename(_unused_path(aside / Path(fault.path).name))
             except OSError as error:
                 fault.why = f"it cannot be moved aside: {error.strerror}"

@@ -19,6 +19,7 @@ from qunfs.client.blocks.draft import ContentsVersion, FileDraft
 from qunfs.client.blocks.encrypted_store import EncryptedStore
 from qunfs.client.vfs.content_index import object_of
 from qunfs.client.vfs.content_store import ContentState, ContentStore, compare, read_all
+from qunfs.client.vfs.folder_record import compare_mark
 from qunfs.client.vfs.journal import JournalFile
 from qunfs.client.vfs.store_ownership import open_folder
 from qunfs.cluster.credentials import credentials_of, missing_volume
@@ -67,6 +68,7 @@ async def push(
     with closing(open_folder(survey.core.cluster, folder)) as store:
         if JournalFile(folder).backlog().entries:
             raise LocalError(f"{folder} holds updates that its last mount has not sent: mount and unmount it first")
+        await compare_mark(survey.core, store)
         return await _Push(survey, service, vault, store, dry_run).run(folder)
 
 

@@ -276,9 +276,8 @@ async def test_only_a_power_cut_excuses_an_older_version(site, monkeypatch, expl
 
 
 async def test_each_start_and_each_checkpoint_after_a_commit_publishes_a_higher_mark(site):
-    async def publish(mark):
-        assert power_cuts.PowerCuts(site.top / "live").mark == mark
-        marks.append(mark)
+    async def publish():
+        marks.append(power_cuts.PowerCuts(site.top / "live").mark)
 
     marks = []
     for name in (b"f", b"g"):

@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.full, needs_fuse]
 STORE = bytes(range(16))
 RECORD = (
     b'{"client": "client-1", "host": "far", "machine": "0a", "directory": "/c", "path": "clients/client-1/contents", '
-    b'"may_hold_data": true, "sample": 7, "run": 5, "mark": 9, "is_finished": false}'
+    b'"may_hold_data": true, "sample": 7, "mark": 9}'
 )
 INDEX = b'{"000102030405060708090a0b0c0d0e0f": ["gone", 7]}'
 
@@ -188,7 +188,7 @@ def test_an_nfs_server_records_its_folder(site):
         file = call("create", call("mnt", b"/").handle, b"f", (GUARDED, {"mode": 0o666})).handle
         call("write", file, 0, 3, FILE_SYNC, b"old")
     store = lost_folders.store_id_of(site.folder)
-    assert in_registers(site.made, lambda registers: folder_registers.read_record(registers, store)).is_finished
+    assert in_registers(site.made, lambda registers: folder_registers.read_record(registers, store)).mark == 2
     shutil.rmtree(site.folder)
     assert len(lost(site.c)) == 1
 
@@ -240,7 +240,7 @@ def test_the_stored_form_and_the_word_of_another_host(site):
         return in_registers(site.made, work)
 
     where = {"client": "client-1", "host": "far", "machine": "0a", "directory": "/c"}
-    state = {"may_hold_data": True, "sample": 7, "run": 5, "mark": 9, "is_finished": False}
+    state = {"may_hold_data": True, "sample": 7, "mark": 9}
     expected = FolderRecord(**where, path="clients/client-1/contents", **state)
     assert store(RECORD, INDEX.replace(b'"gone"', b"null")) == (expected, {STORE: IndexEntry(None, 7)})
     assert not lost(site.c)
@@ -248,7 +248,7 @@ def test_the_stored_form_and_the_word_of_another_host(site):
     give_up(*lost(site.c))
     assert not lost(site.c)
 
-    for old, new in ((b"5", b"-5"), (b"true", b"1"), (b'"/c"', b'"/\\u0000"'), (b'"far"', b'"\\ud800"'), (b"{", b"[")):
+    for old, new in ((b"9", b"-9"), (b"true", b"1"), (b'"/c"', b'"/\\u0000"'), (b'"far"', b'"\\ud800"'), (b"{", b"[")):
         assert store(RECORD.replace(old, new), INDEX)[0] is None
     for index in (b"[]", b"\xff", b'{"00": [null, 1]}', INDEX.replace(b"gone", b"?"), INDEX.replace(b", 7", b"")):
         assert store(RECORD, index)[1] == {}
