@@ -143,7 +143,7 @@ def test_a_disk_that_is_set_back_to_a_snapshot_has_had_no_power_cut(site, tmp_pa
         with disk.cut():
             (here / "changed").write_bytes(b"balance 999")
             mount.umount()
-        said("fsck", site.cluster.directory, "--contents", mount.contents, code=1)
+        said("fsck", site.cluster.directory, "--contents", mount.contents, code=4)
         mount.start()
         assert (here / "kept").read_bytes() == b"balance 100"
         with pytest.raises(OSError, check=lambda error: error.errno == errno.EIO):
