@@ -17,13 +17,14 @@ from qunfs.objects.codes import nfsstat3
 from qunfs.objects.contents import FRESH_NS
 from qunfs.objects.ids import is_directory, type_of
 from qunfs.objects.locks import LOCK, UNDER
+from qunfs.protocol.client.context import Running
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.state_machine import BUFFERS, Completion, Output
 from qunfs.protocol.client.update import update
 from qunfs.protocol.client.update_batching import as_member
-from qunfs.protocol.model.errors import BytesLost, QunfsError
+from qunfs.protocol.model.errors import BytesLost, QunfsError, Superseded
 from qunfs.protocol.model.lease import TAKE
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits, is_misdated
 from qunfs.protocol.model.operation import NO_ARGUMENT, Answer, Call, Code, Credentials, Registry
@@ -406,8 +407,21 @@ class Holder(CachingClient):
             self._release(self.sender.obstacle)
             return
         self.counters["chains"] += 1
-        ticket = self._submit(update(self._context, self._while_fresh(chain)), self._now, at_once=True)
+        call = self._while_fresh(chain)
+        run = self._resend(call) if self.backlog.inherited else update(self._context, call)
+        ticket = self._submit(run, self._now, at_once=True)
         self._own[ticket] = lambda completion: self._chain_ended(chain, completion, began)
+
+    def _resend(self, chain: Call) -> Running:
+        """Send a chain from an earlier mount's journal, unless its lease is over.
+
+        A lease is returned or replaced only after its queue was sent, and the replicas never forget that.  They forget
+        the queue's session only when the chains of a later lease need the room.
+        """
+        is_over = yield from self.tenure.is_over(chain.members[0].lease, chain.credentials)
+        if is_over:
+            raise Superseded
+        return (yield from update(self._context, chain))
 
     def _while_fresh(self, chain: Call) -> Call:
         """Return a batch of updates with a condition that stops retries once its file data was stored too long ago.

@@ -11,7 +11,7 @@ from qunfs.protocol.client.lease_exemptions import EXTENSION_MAX_S, PATIENCE_SHA
 from qunfs.protocol.client.lease_recall import Recalls
 from qunfs.protocol.client.query import fetch
 from qunfs.protocol.client.update import update
-from qunfs.protocol.model.errors import QunfsError
+from qunfs.protocol.model.errors import OperationRefused, QunfsError
 from qunfs.protocol.model.lease import (
     CHECK,
     HEARTBEAT,
@@ -242,6 +242,16 @@ class LeaseLifecycle:
     def give_back(self) -> Running:
         """Return the lease, so that other clients can proceed at once.  The write-back queue must be empty."""
         return self._update(self._call(RETURN, self.owed))
+
+    def is_over(self, lease: bytes, credentials: Credentials) -> Running:
+        """Return whether the replicas show that a lease of an earlier mount was returned or replaced."""
+        try:
+            answers = yield from fetch(self._context, [replace(self._call(CHECK, lease), credentials=credentials)])
+        except OperationRefused:  # This user's updates are refused too, and that is reported.
+            return False
+        row = unpack_lease_row(answers[0].value)
+        # Replicas that were restored from before the lease have none of its updates.
+        return row.serial >= serial_of(lease) and row.is_over(lease)
 
     def _check(self, lease: bytes) -> Running:
         answers = yield from fetch(self._context, [self._call(CHECK, lease)])

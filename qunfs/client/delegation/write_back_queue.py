@@ -1,13 +1,14 @@
 """The write-back queue of acknowledged but unsent updates, and the journal from which the next mount resends them.
 
-Updates are sent in order, one CHAIN (a batch that stops at its first failure) at a time.  Each chain's session and
-sequence number are journalled before it is sent.  So a mount that replays the journal resends the same chain, and it
-still takes effect only once.
+Updates are sent in order, one CHAIN (a batch that stops at its first failure) at a time.  A chain's session, sequence
+number and session object follow from its first update, and are fixed when that is queued.  So all mounts that have the
+journal, or any copy of it, meet in the replicas' duplicate-request cache, and each update takes effect only once.
 """
 
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import replace
+from hashlib import blake2b
 from typing import Any, Final, NamedTuple, Protocol
 
 import msgpack
@@ -17,13 +18,14 @@ from qunfs.client.delegation.conflicts import with_stake
 from qunfs.objects.revocations import unless_revoked
 from qunfs.protocol.client.update_batching import Group
 from qunfs.protocol.model.lease import LEASE_TYPE, home_of_chains
-from qunfs.protocol.model.operation import CHAIN, Call, Operation, parse_operation_untrusted
+from qunfs.protocol.model.operation import CHAIN, NO_SESSION, SESSION_BYTES, Call, Operation, parse_operation_untrusted
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import OLDEST, is_outdated
 
 _UPDATE: Final = 0
 _SENDING: Final = 1
 _DONE: Final = 2
+"""Journal record type of a chain's end.  A numbering may follow its fields, where earlier releases ignore it."""
 _FOLDED: Final = 3
 """Journal record type of two updates merged into one, which replaces the last queued entry for its file."""
 _BARRED: Final = 6
@@ -33,6 +35,8 @@ _REPEATED: Final = 8
 """Journal record type of an append that is redone after losing a race.  It replaces the first queued entry."""
 _JOURNAL_BYTES: Final = 1024 * 1024
 """Bytes appended, beyond an allowance for queued blocks, after which the journal is compacted."""
+_TRIES: Final = 1 << 20
+"""Sequence numbers for each queued update.  Full disks use up one a second, and after 12 days shift all later ones."""
 
 
 class Journal(Protocol):
@@ -43,6 +47,14 @@ class Journal(Protocol):
 
     def rewrite(self, records: Sequence[bytes]) -> bool:
         """Replace all records with ``records``."""
+
+
+class _Numbering(NamedTuple):
+    """The session and sequence number of the next chain, and the number of servers that selects its session object."""
+
+    session: bytes
+    sequence: int
+    n: int
 
 
 class _ChainInFlight(NamedTuple):
@@ -130,12 +142,20 @@ class Backlog:
         self.last_of: Final[dict[int, int]] = {}
         """Map from object to the number of its last entry that is still queued."""
         self._sending: _ChainInFlight | None = None
-        self._sequence = 0
+        self.session = NO_SESSION
+        """The session for the updates that this mount queues."""
+        self._numbering: _Numbering | None = None
         self._written = 0
         self._is_outdated = True
         """True if the journal must be rewritten before another record is appended."""
         for record in records:
             self._replay(record)
+        self._replayed = self.added
+
+    @property
+    def inherited(self) -> int:
+        """Number of entries that an earlier mount has queued.  A mount adds none until these have left."""
+        return max(self._replayed - self.done, 0)
 
     def _replay(self, record: bytes) -> None:
         fields = msgpack.unpackb(record)
@@ -151,9 +171,13 @@ class Backlog:
             self._bar(fields[1])
         else:
             self._leave(fields[1], _parsed(fields[2]) if fields[2] else None)
+            if len(fields) > 3:
+                self._numbering = _Numbering(*fields[3:])
 
     def add(self, entry: Entry, n: int) -> bool:
         """Journal and queue an update for a cluster of ``n`` servers.  Return False if the journal write fails."""
+        if not self.entries:
+            self._number_for(n)
         if not self._record(_record_of(entry)):
             return False
         last, member = self.last_unsent(), entry.sent
@@ -162,6 +186,13 @@ class Backlog:
             self._tail.add(member, entry.fresh)
         self._enter(entry)
         return True
+
+    def _number_for(self, n: int) -> None:
+        """Let an empty queue go on in this mount's session, and with the present number of servers."""
+        old = self._numbering
+        if old is None or old.session != self.session or old.n != n:
+            self._numbering = _Numbering(self.session, _TRIES if old is None else old.sequence, n)
+            self._is_outdated = True
 
     def last_unsent(self, obj: int = 0) -> Entry | None:
         """Return the last entry, or the last one for ``obj``, or None if it is missing or may have been sent."""
@@ -208,7 +239,7 @@ class Backlog:
             return self.entries[0].is_held
         return True in [self.entries[place].is_held for place in range(self._sending.length)]
 
-    def chain(self, session: bytes, n: int) -> Call | None:
+    def chain(self, n: int) -> Call | None:
         """Return the next batch of queued updates (a chain), or the same batch again if it is unfinished.
 
         ``n`` is the number of servers.  Return None if the journal can neither record the batch nor be emptied.
@@ -216,6 +247,11 @@ class Backlog:
         if self._sending is not None:
             return self._same_chain(self._sending)
         group, first = Group(), self.entries[0].member
+        if self._numbering is None:
+            self._numbering = _Numbering(_session_from(first), _TRIES, n)
+            self._is_outdated = True
+        # A copy of the journal from before a resize must find the same session object.
+        session, sequence, n = self._numbering
         for entry in self.entries:
             if (
                 entry.is_barred
@@ -223,10 +259,7 @@ class Backlog:
                 or not (_can_share_chain(first, entry.member, n) and group.add(entry.sent, entry.fresh))
             ):
                 break
-        self._sequence += 1
-        sending = _ChainInFlight(
-            session, self._sequence, len(group.members), home_of_chains(first.lease, first.home, n)
-        )
+        sending = _ChainInFlight(session, sequence, len(group.members), home_of_chains(first.lease, first.home, n))
         if not self._record(pack((_SENDING, *sending))) and not self._do_without_journal():
             return None
         self._sending = sending
@@ -249,7 +282,7 @@ class Backlog:
     def _do_without_journal(self) -> bool:
         """Empty the journal, and return whether that worked.
 
-        On a full disk, an empty journal is better than one whose replay would run updates twice.
+        On a full disk, an empty journal is better than one that lists sent or refused updates as unsent.
         """
         return self._journal is not None and self._journal.rewrite([])
 
@@ -276,8 +309,19 @@ class Backlog:
         self._record(pack((_DONE, count, b"" if instead is None else instead.wire)))
         self._leave(count, instead)
 
+    def renumber(self) -> None:
+        """End a chain that was cancelled at the replicas.  That has used up its sequence number."""
+        if self._numbering is None:
+            self.finish(0)
+            return
+        self._sending = None
+        self._numbering = self._numbering._replace(sequence=self._numbering.sequence + 1)
+        self._record(_record_of_numbering(self._numbering))
+
     def _leave(self, count: int, instead: Operation | None) -> None:
         self._sending = None
+        if count and self._numbering is not None:
+            self._numbering = self._numbering._replace(sequence=(self._numbering.sequence // _TRIES + count) * _TRIES)
         for _ in range(count):
             self.done += 1
             self.load -= self.entries[0].load
@@ -291,11 +335,12 @@ class Backlog:
     def close(self) -> list[bytes]:
         """Stop writing to the journal, and return the records that it must contain."""
         self._journal = None
-        return self.records()
+        return self.records() if self.entries else []
 
     def records(self) -> list[bytes]:
         """Return the minimal journal records that reproduce the current queue."""
-        records = [_record_of(entry) for entry in self.entries]
+        records = [] if self._numbering is None else [_record_of_numbering(self._numbering)]
+        records += [_record_of(entry) for entry in self.entries]
         barred = [place for place, entry in enumerate(self.entries) if entry.is_barred]
         if barred:
             records.append(pack((_BARRED, barred)))
@@ -318,6 +363,15 @@ def _call_of(group: Group, sending: _ChainInFlight, is_first_try: bool) -> Call:
     objects = (*call.objects, (sending.home, LEASE_TYPE)) if sending.home else call.objects
     home, since = sending.home or call.home, sending.since or call.since
     return replace(call, objects=objects, home=home, since=since, is_first_try=is_first_try)
+
+
+def _session_from(first: Operation) -> bytes:
+    """Return a session for a journal of an earlier release, which has none.  All copies of it get the same."""
+    return blake2b(pack((first.lease, first.home, first.client_time)), digest_size=SESSION_BYTES).digest()
+
+
+def _record_of_numbering(numbering: _Numbering) -> bytes:
+    return pack((_DONE, 0, b"", *numbering))
 
 
 def _parsed(wire: bytes) -> Operation:

@@ -18,7 +18,15 @@ from qunfs.client.delegation.conflicts import (
 )
 from qunfs.client.delegation.write_back_queue import Backlog, Entry
 from qunfs.protocol.client.state_machine import Completion
-from qunfs.protocol.model.errors import JournalUnwritable, NoRoom, OutcomeUnknown, QunfsError, WrongClock, cause_of
+from qunfs.protocol.model.errors import (
+    JournalUnwritable,
+    NoRoom,
+    OutcomeUnknown,
+    QunfsError,
+    Superseded,
+    WrongClock,
+    cause_of,
+)
 from qunfs.protocol.model.lease import CONFLICT, LEASE_S
 from qunfs.protocol.model.operation import MEMBERS_MAX, Call
 from qunfs.protocol.replica.execution import digest_of
@@ -42,7 +50,8 @@ class Sender:
     """
 
     def __init__(self, backlog: Backlog, session: bytes, n: int, tell: Callable[[str], None]) -> None:
-        self._backlog, self._session, self.n, self._log = backlog, session, n, tell
+        self._backlog, self.n, self._log = backlog, n, tell
+        backlog.session = session
         self._is_sending = False
         self._has_not_run = False
         """True if the next batch is one that the replicas have refused beyond doubt."""
@@ -80,7 +89,7 @@ class Sender:
 
         Call :meth:`ended` or :meth:`again` when the batch has finished.
         """
-        call = self._backlog.chain(self._session, self.n)
+        call = self._backlog.chain(self.n)
         if call is None:
             self._put_off(
                 JournalUnwritable("the journal in the contents folder cannot be written: check its disk"), now
@@ -110,9 +119,11 @@ class Sender:
         backlog, error = self._backlog, completion.error
         cause = cause_of(error)
         if isinstance(cause, NoRoom | WrongClock):
-            if isinstance(cause, NoRoom) or (cause is error and not cause.is_right_now):
-                # The batch has not run, so send its updates under a new number, which cannot be mistaken for one that
-                # has expired from the duplicate-request cache.
+            if isinstance(cause, NoRoom):
+                backlog.renumber()
+            elif cause is error and not cause.is_right_now:
+                # The batch has not run, so send its updates as a new one, which cannot be mistaken for one that has
+                # expired from the duplicate-request cache.
                 backlog.finish(0)
             elif cause.is_right_now and call.since > wall_ns:
                 backlog.backdate(wall_ns)
@@ -120,6 +131,9 @@ class Sender:
             self._put_off(cause, now)
             return False
         self.obstacle = None
+        if isinstance(cause, Superseded):
+            self._skip()
+            return False
         if error is not None:
             fate = _UNKNOWN if isinstance(error, OutcomeUnknown) else _REFUSED
             for place in range(len(call.members)):
@@ -127,12 +141,26 @@ class Sender:
             backlog.finish(len(call.members))
             return False
         count, digest, refusal = msgpack.unpackb(completion.result)
+        # The answer may be that of a longer or shorter chain from a copy of the journal.  So a chain that ends early
+        # without a reason has its rest sent again.
+        count = min(count, len(backlog.entries))
         agrees: bool = digest == digest_of([backlog.entries[place].answer for place in range(count)])
-        if count < len(call.members):
+        if count < len(call.members) and (refusal or not count):
             self._stopped_at(count, refusal)
             return False
         backlog.finish(count)
         return agrees
+
+    def _skip(self) -> None:
+        """Handle a chain that came too late, because another mount with the same journal has gone beyond it."""
+        backlog = self._backlog
+        if backlog.inherited:
+            self._log(f"the journal is outdated by another copy of it: its {backlog.inherited} update(s) are not sent")
+            backlog.finish(backlog.inherited)
+        else:
+            # The copy lacks what was queued since.  Single steps lead to its last chain, whose answer has its length.
+            self._log(f"{describe(backlog.entries[0].member)} was sent by a mount with a copy of this contents folder")
+            backlog.finish(1)
 
     def _stopped_at(self, place: int, refusal: bytes) -> None:
         """Handle a batch in which the update at ``place`` was refused: redo it in a modified form, or drop it."""

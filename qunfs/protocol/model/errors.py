@@ -96,6 +96,13 @@ class Removed(OperationRefused):
         return "replicas refused the operation: one of its objects is removed"
 
 
+class Superseded(OperationRefused):
+    """An update comes too late, because its session has gone on without it."""
+
+    def __str__(self) -> str:
+        return "replicas refused the operation: stale"
+
+
 _MINUTE_S = 60.0
 """A clock difference, in seconds, that is too small for any replica to refuse."""
 _ADMITTED_S = DEFAULT_LIMITS.client_time_window_ns / 1e9

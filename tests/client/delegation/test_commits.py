@@ -210,6 +210,7 @@ async def test_a_kill_after_the_refusal_lets_no_rename_through(stage, holder, bl
     holder.do(chmod(DIR, 0o770))
     holder.do(rename(DIR, b"tmp", NEW, b"file", FILE))
     await store(holder)
+    holder.client.is_lease_needed = lambda: True  # A mount that is killed with a queue has not returned its lease.
     holder.flush()
     del holder.journal.records[-records_lost:]
     successor = holder.restart()

@@ -190,6 +190,7 @@ def test_a_full_journal_repeats_nothing(holder: Actor) -> None:
     holder.do(link(FILE, DIR, b"second"))
     holder.journal.fails = bool
     assert holder.flush().error is None
+    assert not Backlog(None, holder.journal.records).entries
     assert holder.restart().do(stat(FILE)).attributes(FILE).nlink == 2
 
 
