@@ -261,10 +261,11 @@ def test_nothing_is_queued_under_a_lock(holder, replicas, here):
 def test_by_default_a_new_files_first_commit_leaves_with_its_mode_at_close(site, plain, other):
     path = plain.delegated() / "unpacked"
     with path.open("wb", 0) as file:
+        with without_blocks(site):
+            os.fchmod(file.fileno(), 0o640)  # With data in the file, this would wait for the commit.
         file.write(b"text")
         with without_blocks(site):
             os.utime(file.fileno(), (5, 6))
-            os.fchmod(file.fileno(), 0o640)
         assert carried(plain)
     found = other.view(path).stat()
     assert (other.view(path).read_text(), found.st_mtime, found.st_mode & 0o777) == ("text", 6, 0o640)
