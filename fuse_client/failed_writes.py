@@ -63,6 +63,8 @@ class FailedWrites:
             if request.mapped:
                 return len(request.data)
             raise
+        if not request.mapped:
+            self._kernel.bounds.may_rise(file.object, request.offset + written)
         # With -o asyncdio, this may be a later part of the call that has failed.
         if self._failed and not request.mapped and self._kernel.orders_writes:
             self._failed.pop(handle, None)
@@ -110,11 +112,11 @@ class FailedWrites:
             may_lag = not self._files.is_here(file.known) or self._kernel.is_longer(file.object)
             may_be_cached, is_suspect = size == file.size or may_lag, has_failed
         else:
-            had = self._kernel.size_of(file.object)
+            had, most = self._kernel.size_of(file.object), self._kernel.bounds.of(file.object)
             if has_failed and not self._kernel.orders_writes:
                 had.lower(size)  # The kernel counts none of the call's other parts.
-            may_be_cached = had.own <= size <= max(had.most, file.size)
-            is_suspect = has_failed or had.least <= size <= had.most
+            may_be_cached = had.own <= size <= max(most, file.size)
+            is_suspect = has_failed or had.least <= size <= most
         if not may_be_cached or (purpose := await wait_for_purpose(thread)) in _MAY_TRUNCATE:
             return False
         if purpose is not SyscallKind.WRITES:

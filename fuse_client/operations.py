@@ -6,7 +6,7 @@ The handlers delegate to these modules:
 * ``dentry_cache``: tracks which names the kernel caches, and for how long
 * ``namespace_updates``: creates, removes and renames names
 * ``attribute_requests``, ``acl_requests``, ``directories``, ``locks``: attributes, ACLs, listings and locks
-* ``page_cache``, ``revalidation``, ``failed_writes``, ``qunfs.client.vfs.layer``: open files and their contents
+* ``page_cache``, ``kernel_sizes``, ``revalidation``, ``failed_writes``, ``qunfs.client.vfs.layer``: open files
 
 Every handler may wait for the replicas, and many run concurrently.  Permissions are checked twice: by the kernel from
 cached attributes (``default_permissions``) and by the replicas from the credentials.  The ``checked`` decorator
@@ -14,6 +14,7 @@ declares what the kernel has checked, so that ``callers`` can account for groups
 """
 
 import errno
+import math
 import os
 import stat
 from collections.abc import Sequence
@@ -59,6 +60,7 @@ from qunfs.fuse_client.binding.handlers import (
     handler,
 )
 from qunfs.fuse_client.binding.interrupts import interruptible
+from qunfs.fuse_client.binding.touches import touches
 from qunfs.fuse_client.caller_syscalls import SyscallKind, purpose_of, wait_for_purpose
 from qunfs.fuse_client.callers import (
     CredentialCache,
@@ -83,11 +85,11 @@ from qunfs.fuse_client.file_prefetch import SmallFilePrefetcher
 from qunfs.fuse_client.locks import MountLocks
 from qunfs.fuse_client.name_lookup import FileOpener, NameLookup
 from qunfs.fuse_client.namespace_updates import NamespaceUpdates
-from qunfs.fuse_client.page_cache import KernelCaches, PageCacheIO, reader_of
+from qunfs.fuse_client.page_cache import KernelCaches, PageCacheIO
 from qunfs.fuse_client.prefetch import DOTS
 from qunfs.fuse_client.revalidation import TIMEOUT_MIN_S, PageCacheRevalidator
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, sattr3
+from qunfs.nfs.types import SET_TO_CLIENT_TIME, fattr3, ftype3, sattr3
 from qunfs.objects import acl
 from qunfs.objects.codes import NAME_MAX
 from qunfs.objects.ids import ROOT, is_directory
@@ -212,6 +214,7 @@ class QunfsOperations(Handlers):
         await self._layer.close()
 
     def on_forget(self, inode: int) -> None:
+        self._kernel.bounds.forget(inode)
         self._files.forgotten(inode)
 
     @handler
@@ -225,7 +228,7 @@ class QunfsOperations(Handlers):
 
     # --- attributes ---------------------------------------------------------------------------------------------------
 
-    async def on_getattr(self, inode: int, fh: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+    async def on_getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         """Return attributes.  Directories have a fast path, since each change to their entries can cause a GETATTR."""
         in_kernel.old_acls.discard(inode)
         try:
@@ -233,17 +236,34 @@ class QunfsOperations(Handlers):
                 self._dentries.confirm_move(inode)
                 if cached := self._inodes.fresh(inode):
                     return self._attributes.entry(*cached)
-            return await self._getattr(inode, reader_of(ctx.pid, fh), ctx)
+            return await self._getattr(inode, ctx)
         except Exception as error:
             raise fuse_error("getattr", error) from None
 
     @handler
-    async def _getattr(self, inode: int, reader: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
+    async def _getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
         self._name_lookup.forget_open(ctx.pid)  # The kernel sends a GETATTR before it refuses an open.
         found = self._inodes.fresh(inode) or await self._fetch_attributes(inode, ctx)
         if (file := self._files.find(inode)) is not None:
             await self._pages.drop_outdated(file)
-        return await self._pages.before_answer(self._attributes.entry(*found), reader)
+        return await self._pages.before_answer(self._attributes.entry(*found), is_binding=False)
+
+    @handler
+    async def on_touch_lookup(self, name: bytes) -> pyfuse3.EntryAttributes:
+        file = self._files.find(touches.named[name].inode) if name in touches.named else None
+        if file is None:
+            raise pyfuse3.FUSEError(errno.ENOENT)
+        self._kernel.invalidate(file.object)  # To apply this reply, the kernel might wait for a page, before any look.
+        return self._attributes.entry(file.known, -math.inf)
+
+    @handler
+    async def on_touch(self, inode: int) -> pyfuse3.EntryAttributes:
+        if is_directory(inode):  # The kernel ignores this reply and checks its cached mode, which needs no replicas.
+            void_in_kernel(pyfuse3.ROOT_INODE if inode == self.top else inode)
+            ignored = unknown_entry(inode, ftype3.NF3DIR)
+            ignored.attr_timeout = 0
+            return ignored
+        return self._attributes.entry(await self._pages.touched(inode), -math.inf)
 
     async def _fetch_attributes(self, inode: int, ctx: pyfuse3.RequestContext) -> tuple[fattr3, float]:
         get = partial(self._attributes.get, inode, self._credentials.of(ctx))
@@ -266,17 +286,17 @@ class QunfsOperations(Handlers):
     ) -> pyfuse3.EntryAttributes:
         if (file := self._files.find(inode)) is not None:
             self._pages.end_append(file)
+        self._kernel.bounds.locked(inode)
         if fields.update_size and fh is None:
             truncate = partial(self._writer.setattr, inode, attr, fields, fh, ctx)
-            return self._kernel.resized(
-                await self._opener.truncate(inode, self._credentials.of(ctx), ctx.pid, truncate)
-            )
+            entry = await self._opener.truncate(inode, self._credentials.of(ctx), ctx.pid, truncate)
+            return self._kernel.resized(entry, ctx.pid)
         if fields.update_size and fh is not None and not fields.update_mode:  # A rollback sets only the size.
             handle, has_o_direct = self._handles[fh], self._descriptors[fh].has_o_direct
             if await self._failed_writes.refuse_rollback(handle, attr.st_size, ctx.pid, has_o_direct=has_o_direct):
                 with suppress(StatusError):  # Unlike a truncation, this needs the user's present permission.
                     await self._writer.change(inode, sattr3(mtime=SET_TO_CLIENT_TIME), handle.credentials)
-                return self._attributes.entry(handle.file.known, self._inodes.now())
+                return self._kernel.resized(self._attributes.entry(handle.file.known, self._inodes.now()), ctx.pid)
         if fields.update_mtime and not fields.update_size and file is not None:
             # Write back dirty mmap pages first, or they would overwrite the new mtime when they arrive.
             await self._pages.send_mapped(file)
@@ -286,7 +306,7 @@ class QunfsOperations(Handlers):
         with self._files.write_back.deferring(inode) if defers else nullcontext():
             entry = await self._writer.setattr(inode, attr, fields, fh, ctx)
         in_kernel.former_owners.pop(inode, None)
-        return self._kernel.resized(entry) if fields.update_size else await self._pages.before_answer(entry)
+        return self._kernel.resized(entry, ctx.pid) if fields.update_size else await self._pages.before_answer(entry)
 
     # --- names --------------------------------------------------------------------------------------------------------
 
@@ -441,8 +461,9 @@ class QunfsOperations(Handlers):
             needs_size = flags & (os.O_ACCMODE | os.O_APPEND | os.O_DIRECT) != os.O_WRONLY
             if needs_size or (self._kernel.lags(handle.file) and purpose_of(ctx.pid) is SyscallKind.UNKNOWN):
                 await self._pages.raise_size(handle.file)
-            if flags & os.O_ACCMODE != os.O_WRONLY:
-                await self._pages.before_open_reply(handle.file, ctx.pid)
+            self._kernel.bounds.returned(inode, ctx.pid)
+            if flags & os.O_ACCMODE != os.O_WRONLY and self._pages.sizes.exceeds(handle.file):
+                await self._pages.sizes.lower(handle.file)
         except BaseException:
             self._layer.abandon(handle)
             raise
@@ -479,8 +500,8 @@ class QunfsOperations(Handlers):
         handle = self._handles[request.fh]
         if not request.offset and self._small_files:
             self._small_files.reading(handle.file.known, handle.credentials)
-        reader = reader_of(request.thread, request.fh)
-        return self._pages.read(handle, request.offset, request.size, reader, direct=request.is_direct)
+        self._kernel.bounds.returned(handle.file.object, request.thread)
+        return self._pages.read(handle, request.offset, request.size, direct=request.is_direct)
 
     @handler
     def on_write(self, request: Write) -> Answer[int]:
@@ -493,6 +514,8 @@ class QunfsOperations(Handlers):
 
     def _write(self, request: Write) -> Answer[int]:
         handle, is_direct = self._handles[request.fh], self._descriptors[request.fh].is_direct
+        if not (request.mapped or self._pages.may_be_async(request, is_direct)):
+            self._kernel.bounds.locked(handle.file.object)
         size_limit = self._kernel.may_grow(handle.file.object, request.offset + len(request.data))
         if request.offset > size_limit:  # An append begins at the kernel's size.  The flags do not show RWF_NOAPPEND.
             request = replace(request, flags=request.flags & ~os.O_APPEND)
@@ -527,7 +550,7 @@ class QunfsOperations(Handlers):
         await self._writer.clear_set_id(target, request)
         copying = self._ranges.copy(source, request.source_offset, target, request.offset, request.length)
         copied = await self._failed_writes.change_range(target.file, self._synced(request.fh, copying))
-        self._kernel.may_grow(target.file.object, request.offset + copied)
+        self._kernel.grows(target.file.object, request.offset + copied)
         return copied
 
     @handler
@@ -539,7 +562,7 @@ class QunfsOperations(Handlers):
         keeps_size = bool(request.mode & FallocateMode.KEEP_SIZE)
         await self._failed_writes.change_range(handle.file, self._synced(request.fh, allocating), keeps_size=keeps_size)
         if not keeps_size:
-            self._kernel.may_grow(handle.file.object, request.offset + request.length)
+            self._kernel.grows(handle.file.object, request.offset + request.length)
 
     async def _synced(self, fh: int, changing: Answer[T]) -> T:
         """Await a copy or an fallocate, and sync it if the descriptor is synchronous.  The kernel does not."""
@@ -570,8 +593,12 @@ class QunfsOperations(Handlers):
         self._pages.returned(handle.file, request.thread)
         flushing = self._failed_writes.sync(handle, self._layer.flush(handle))
         if self.locks is not None and handle.file.object in self.locks.owners:
-            return self.locks.flush(handle.file.object, request.owner, flushing)
-        return flushing
+            flushing = self.locks.flush(handle.file.object, request.owner, flushing)
+        return self._flush_touched(handle.file, flushing) if self._pages.sizes.active else flushing
+
+    async def _flush_touched(self, file: OpenFile, flushing: Answer[None]) -> None:
+        await flushing
+        await self._pages.sizes.wait_for_end(file.object)
 
     @handler
     async def fsync(self, fh: int, datasync: bool) -> None:  # noqa: ARG002 - fdatasync must send the size too
@@ -689,20 +716,15 @@ class QunfsOperations(Handlers):
     # --- locks --------------------------------------------------------------------------------------------------------
 
     def locks_at_once(self, request: LockRequest) -> bool:
+        self._kernel.bounds.returned(request.inode, request.context.pid)
         return self.locks is not None and self.locks.at_once(request)
 
     async def on_getlk(self, request: LockRequest) -> LockConflict | None:
         assert self.locks is not None
-        return await self._track_lock(request, self.locks.getlk(request))
+        self._pages.returned(self._handles[request.fh].file, request.context.pid)
+        return await self.locks.getlk(request)
 
     async def on_setlk(self, request: LockRequest) -> None:
         assert self.locks is not None
-        await self._track_lock(request, self.locks.setlk(request))
-
-    async def _track_lock(self, request: LockRequest, locking: Answer[T]) -> T:
-        """Await a lock request, and record that the thread's last write has returned and when it got the lock."""
-        file, thread = self._handles[request.fh].file, request.context.pid
-        self._pages.returned(file, thread)
-        result = await locking
-        self._pages.has_locked(file, reader_of(thread, request.fh))
-        return result
+        self._pages.returned(self._handles[request.fh].file, request.context.pid)
+        await self.locks.setlk(request)

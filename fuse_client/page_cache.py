@@ -5,9 +5,7 @@ the page afterwards, so a read in between returns the zeros.  For an open file, 
 ignore such a reply, drops the pages, and only then raises the size with a notification.
 An open does the same, because its reply cannot carry the size that sendfile(2) and appends use.
 
-Only a reply can lower the kernel's size.  The kernel ignores a reply if the file was *disturbed*, that is, written or
-invalidated, after it sent the request, and then shows zeros up to its old size.  So the mount sends no unnecessary
-invalidations, and fails a short read whose reply the kernel might ignore.
+A size that is too large shows zeros too.  ``kernel_sizes`` lowers it, and a short read waits for that.
 
 A buffered write puts its bytes into cached pages and unlocks them before it sends the WRITE.  If anything drops such a
 page, a READ can refill it with the old bytes.  So a WRITE whose pages were read meanwhile drops them before its reply.
@@ -20,16 +18,14 @@ import errno
 import math
 import mmap
 import os
-from collections import OrderedDict
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Final, NoReturn
+from typing import Final
 
 import pyfuse3
 import trio
 
-from qunfs.base.bounded_dict import remember
 from qunfs.client.vfs.change_check import may_have_changed
 from qunfs.client.vfs.cheap_lock import may_give_up
 from qunfs.client.vfs.errors import StatusError
@@ -43,15 +39,16 @@ from qunfs.fuse_client.binding.attributes import in_kernel
 from qunfs.fuse_client.binding.handlers import Answer, Write
 from qunfs.fuse_client.binding.notifications import drop_pages, extend, to_kernel
 from qunfs.fuse_client.caller_syscalls import FULL_BYTES, AppendPart, may_be_halved
-from qunfs.nfs.types import nfsstat3
+from qunfs.fuse_client.kernel_sizes import SizeBounds, SizeLowerer
+from qunfs.nfs.types import fattr3, nfsstat3
 
 _DROPS_BEFORE_DIRECT_WRITES: Final = KERNEL_RELEASE >= (6, 6)
 _UNLOCKS_WRITTEN_PAGES: Final = KERNEL_RELEASE >= (5, 13)
 """False if the kernel may keep all pages of a WRITE locked until the reply, so that no drop can end before it."""
-_FIRST_POLL_S: Final = 0.6
 _DROP_S: Final = 0.2
-"""Maximum time that a short read waits for a page cache invalidation, which may itself be waiting for that read."""
+"""Maximum time that a WRITE waits for the drop of its pages on such a kernel."""
 _ASYNC_DROP_S: Final = 1.0
+_FIRST_POLL_S: Final = 0.6
 
 
 @dataclass(slots=True)
@@ -91,8 +88,7 @@ class KernelCaches(KernelHooks):
         """Direct writes, as (file, offset, data), whose stale pages the kernel has not dropped yet."""
         self.paged: set[OpenFile] = set()
         """The open files that have been read through the page cache.  Tracked only with ``-o asyncdio``."""
-        self.generation = 0
-        """A counter of the writes and invalidations that the kernel has seen, over all files."""
+        self.bounds: Final = SizeBounds()
 
     # --- attributes and sizes -----------------------------------------------------------------------------------------
 
@@ -100,12 +96,8 @@ class KernelCaches(KernelHooks):
         """Return the record of the kernel's cached size for a replicated file, creating it if necessary."""
         inode = self._inodes.use(obj)
         if inode.size is None:
-            inode.size = KernelFileState(0, 0)
+            inode.size = KernelFileState(0)
         return inode.size
-
-    def disturbed(self, had: KernelFileState) -> None:
-        """Record a write or invalidation of a file, which makes the kernel ignore attribute replies in flight."""
-        had.generation = self.generation = self.generation + 1
 
     def is_longer(self, obj: int) -> bool:
         """Return whether a file's local contents have grown since the kernel last got its attributes."""
@@ -117,10 +109,16 @@ class KernelCaches(KernelHooks):
         before, inode.size_limit = inode.size_limit, max(inode.size_limit, size)
         return before
 
-    def resized(self, entry: pyfuse3.EntryAttributes) -> pyfuse3.EntryAttributes:
-        """Record the reply to a truncation, which the kernel never ignores, and return it."""
+    def grows(self, obj: int, size: int) -> None:
+        """Record that the reply to a copy or an fallocate raises the kernel's size of a file to ``size``."""
+        self.may_grow(obj, size)
+        self.bounds.may_rise(obj, size)
+
+    def resized(self, entry: pyfuse3.EntryAttributes, thread: int) -> pyfuse3.EntryAttributes:
+        """Record the reply to a thread's truncation, which the kernel never ignores, and return it."""
         inode = self._inodes.use(entry.st_ino)
         inode.size_limit = max(entry.st_size, inode.size.stored if inode.size else 0)
+        self.bounds.resized(entry.st_ino, entry.st_size, thread)
         return entry
 
     def lags(self, file: OpenFile) -> bool:
@@ -136,40 +134,30 @@ class KernelCaches(KernelHooks):
             inode.size_limit = size
         if self.bypassing and self.is_bypassed(obj):
             self.invalidate(obj)  # The kernel must not take the new size while it has the old pages.
-        if not (self._shared or self.watched):
-            return True
-        file = find(obj)
-        may_keep = not self._shared or self._note_size(obj, inode, size, file)
+        file = find(obj) if self._shared or self.watched else None
+        has_old_end = file is not None and file.handles and file.replicated is None and file.may_have_old_pages
+        if (self._shared and self._note_size(obj, inode, size, file)) or (has_old_end and size > self.bounds.of(obj)):
+            self.invalidate(obj)  # This makes the kernel ignore the reply.
+        else:
+            self.bounds.may_rise(obj, size)
         # Expired attributes force the kernel to send a GETATTR, during which the mount drops the stale pages.
-        return may_keep and not (file is not None and self.is_outdated(file))
+        return file is None or not self.is_outdated(file)
 
     def _note_size(self, obj: int, inode: Inode, size: int, file: OpenFile | None) -> bool:
-        """Record a size that is being sent to the kernel.  Return whether the kernel may cache the attributes."""
+        """Record a size that is being sent to the kernel.  Return whether it would expose the zeros of a last page."""
         if inode.size is None and (file is None or not file.handles or not size):
-            inode.size = KernelFileState(size, size, size)
-            return True
+            inode.size = KernelFileState(size, size)
+            return False
         had = self.size_of(obj)
         had.lower(size)
-        had.most = max(had.most, size)
-        lags = size > had.least and file is not None and self.lags(file)
-        if had.most > size and not lags and file is not None and file.handles and file.replicated is not None:
-            # Let the attributes expire at once.  They then need no invalidation, which could make the kernel ignore the
-            # smaller size.
-            return False
         had.given += 1
-        if lags:
-            self.invalidate(obj)  # This makes the kernel ignore the reply.
-        return True
+        return size > had.least and file is not None and self.lags(file)
 
     def is_bypassed(self, obj: int) -> bool:
         """Return whether the kernel may still cache pages of a file that predate a direct write."""
         return any(other == obj for other, _, _ in self.bypassing)
 
     def invalidate(self, obj: int, /) -> None:
-        if (inode := self._inodes.get(obj)) and (had := inode.size):
-            if had.is_uncached:
-                return
-            self.disturbed(had)
         self._invalidate(obj)
 
     def grew(self, obj: int, /) -> None:
@@ -177,14 +165,14 @@ class KernelCaches(KernelHooks):
 
     def truncated(self, obj: int, size: int, /) -> None:
         had = self.size_of(obj)
-        had.least = had.most = had.own = size
+        had.least = had.own = size
 
     def written(self, obj: int, end: int, /) -> None:
         had = self.size_of(obj)
-        self.disturbed(had)
+        self.bounds.may_rise(obj, end)
         had.given += 1
         if end > had.own:
-            had.own, had.least, had.most = end, max(had.least, end), max(had.most, end)
+            had.own, had.least = end, max(had.least, end)
 
     def misplaced(self, file: OpenFile, /) -> None:
         file.note_misplaced()
@@ -257,14 +245,6 @@ class KernelCaches(KernelHooks):
             self.misplaced(file)
 
 
-def reader_of(thread: int, fh: int) -> int:
-    """Return the key that identifies a reader: its thread id, or the negated file handle if FUSE gives no thread id.
-
-    That happens if the caller is in another pid namespace.
-    """
-    return thread or -fh
-
-
 def _overlaps(request: Write, pages: range) -> bool:
     return request.offset < pages.stop and pages.start < request.offset + len(request.data)
 
@@ -274,17 +254,9 @@ class PageCacheIO:
 
     def __init__(self, kernel: KernelCaches, files: FileTable, layer: FileLayer) -> None:
         self._kernel, self._files, self.layer = kernel, files, layer
-        self._threads: OrderedDict[tuple[int, int], tuple[int, int | None]] = OrderedDict()
-        """Map from (file, thread) to the last reply's ``KernelCaches.generation`` and size.
-
-        It has entries only while the kernel's size for the file may be too large.
-        """
-        self._locked: OrderedDict[int, int] = OrderedDict()
-        """Map from a thread to the count of writes and invalidations when its last file lock request returned."""
+        self.sizes: Final = SizeLowerer(kernel.bounds, files)
         self._parts: dict[OpenFile, AppendPart] = {}
         """The latest WRITE request of each file's append, while more requests from the same system call may follow."""
-        self._drops: list[tuple[OpenFile, trio.Event]] = []
-        """The page invalidations in progress, each with an event for its end."""
         self._reads: list[tuple[OpenFile, range]] = []
         """The READs into the page cache that are being served, of files that are open for writing."""
         self._buffered: dict[OpenFile, tuple[Write, list[range]]] = {}
@@ -298,81 +270,63 @@ class PageCacheIO:
             return
         with self._files.using(file.object):
             await self.layer.contents.catch_up(file)
-            size, rebases = file.draft.size, file.rebases
-            then = (extend(file.object, size), drop_pages(file.object)) if size else ()
-            had = self._kernel.size_of(file.object)
-            had.most, had.stored = max(had.most, size), max(had.stored, size)
-            self._kernel.may_grow(file.object, size)
-            # The second drop removes the empty page that this leaves, and any that was read up to the old size.
-            await self.drop_all(file, *then)
-            had.least, had.most = min(max(had.least, size), file.size), max(had.most, size)
+            await self.sizes.wait_until_applied(file.object)  # A touch's reply would undo the rise.
+            size, rebases, raised = file.draft.size, file.rebases, trio.Event()
+            had, bounds = self._kernel.size_of(file.object), self._kernel.bounds
+            had.stored = max(had.stored, size)
+            self._kernel.grows(file.object, size)
+            bounds.rising.append((file.object, size))
+            trio.lowlevel.spawn_system_task(self._extend, file, size, raised)
+            with may_give_up():
+                await raised.wait()
+            had.least = min(max(had.least, size), file.size)
             self._kernel.note_current(file, rebases)
 
-    async def before_answer(self, entry: pyfuse3.EntryAttributes, thread: int = 0) -> pyfuse3.EntryAttributes:
+    async def _extend(self, file: OpenFile, size: int, raised: trio.Event) -> None:
+        """Send the notifications that raise a size.  This outlasts an aborted request, as they do."""
+        # The second drop removes the empty page that this leaves, and any that was read up to the old size.
+        then = (extend(file.object, size), drop_pages(file.object)) if size else ()
+        with suppress(OSError, RuntimeError):  # The process is out of descriptors or threads.
+            await self.drop_all(file, *then)
+        self._kernel.bounds.rising.remove((file.object, size))
+        raised.set()
+
+    async def lower_sizes(self) -> None:
+        """Make the kernel take the size of each open file that has been shortened."""
+        for file in self._files.all():
+            if file.handles:
+                await self.sizes.lower(file)
+
+    async def touched(self, obj: int) -> fattr3:
+        """Return the attributes for the reply to a touch, or raise EALREADY if the kernel's size is not too large.
+
+        The reply must not raise the size, which would expose the zeros of the last page.
+        """
+        cached = await self.sizes.asked(obj)
+        if (file := self._files.find(obj)) is None or cached < 0:
+            raise pyfuse3.FUSEError(errno.ENOENT)
+        size = self.sizes.size_shown(file)
+        self._kernel.bounds.resized(obj, size)
+        if cached <= size:
+            self._kernel.invalidate(obj)  # Earlier replies with a larger size may be on their way.
+            raise pyfuse3.FUSEError(errno.EALREADY)
+        if file.replicated is not None:
+            self._kernel.truncated(obj, size)
+        return file.known
+
+    async def before_answer(self, entry: pyfuse3.EntryAttributes, is_binding: bool = True) -> pyfuse3.EntryAttributes:
         """Bring the kernel's pages and size up to date before a reply with attributes, and return the entry.
 
-        This is needed for replies that give reads their size, and for replies that the kernel never ignores.
+        This is needed for replies that give reads their size, and for those that the kernel never ignores, which
+        ``is_binding`` stands for.
         """
-        file = self._files.find(entry.st_ino)
-        if file is None or file.replicated is None:
-            return entry
-        if self._kernel.lags(file):
+        if (file := self._files.find(entry.st_ino)) is not None and self._kernel.lags(file):
             await self.raise_size(file)
-            if not self._kernel.answered(file.object, entry.st_size, self._files.find):
+            if is_binding and not self._kernel.answered(file.object, entry.st_size, self._files.find):
                 entry.attr_timeout = 0
-        self._has_woken(file, thread)
-        had = self._kernel.size_of(file.object)
-        is_after_lock = self._locked.get(thread, -1) >= had.generation and not had.drops
-        is_taken = is_after_lock or self._is_undisturbed(file, thread, None)
-        self.goes_on(file, thread, entry.st_size if is_taken else None)
+        if is_binding:
+            self._kernel.bounds.may_rise(entry.st_ino, entry.st_size)
         return entry
-
-    async def before_open_reply(self, file: OpenFile, thread: int) -> None:
-        """Drop the pages of a shortened file that is open already, so that no later drop fails the opener's read.
-
-        Leave them if this drop could fail another thread's read instead.
-        """
-        self._has_woken(file, thread)
-        if file.handles < 2 or file.replicated is None or self._kernel.size_of(file.object).most <= file.size:
-            return
-        others = (other for obj, other in self._threads if obj == file.object and other != thread)
-        if not any(self._is_undisturbed(file, other, None) for other in others):
-            await self.drop_all(file)
-            self._renew_record(file, thread)
-
-    def has_locked(self, file: OpenFile, thread: int) -> None:
-        """Record the reply to a file lock request.  The lock may guard any file, whose size the thread will refetch."""
-        self.goes_on(file, thread)
-        remember(self._locked, thread, self._kernel.generation)
-
-    def goes_on(self, file: OpenFile, thread: int, size: int | None = None) -> None:
-        """Record a reply to a thread.  The kernel applies ``size`` when the thread wakes, unless it is invalidated."""
-        if thread and file.replicated is not None and (had := self._kernel.size_of(file.object)).most > file.size:
-            remember(self._threads, (file.object, thread), (had.generation, size))
-        else:
-            self._threads.pop((file.object, thread), None)
-
-    def _renew_record(self, file: OpenFile, thread: int) -> None:
-        """Renew a thread's record, if it has one, after a disturbance that ends before the reply to that thread."""
-        if (file.object, thread) in self._threads:
-            self.goes_on(file, thread)
-
-    def _is_undisturbed(self, file: OpenFile, thread: int, otherwise: int | None) -> bool:
-        """Return whether the kernel has seen no write or invalidation of the file since the last reply to this thread.
-
-        If that reply was not recorded, compare with ``otherwise``, an earlier value of the file's event counter.
-        """
-        had = self._kernel.size_of(file.object)
-        if (record := self._threads.get((file.object, thread))) is None:
-            return otherwise == had.generation and not had.drops
-        return record[0] == had.generation and had.drops == had.begun
-
-    def _has_woken(self, file: OpenFile, thread: int) -> None:
-        """Note a thread's next request: the kernel has applied the size in the last reply, unless invalidated."""
-        _, size = self._threads.get((file.object, thread), (None, None))
-        if size is not None and self._is_undisturbed(file, thread, None):
-            had = self._kernel.size_of(file.object)
-            had.most = max(had.least, size)
 
     # --- dropping pages -----------------------------------------------------------------------------------------------
 
@@ -391,8 +345,8 @@ class PageCacheIO:
                     await self.layer.contents.fetch(file, file.opener)
             # Dropping pages would make the kernel ignore a smaller size.  When it applies that size, it drops them
             # itself.
-            may_shrink = file.replicated is not None and self._kernel.size_of(file.object).most > file.size
-            if file.may_have_old_pages and not (may_shrink or self._kernel.lags(file)):
+            shrinks = file.replicated is not None and self._kernel.size_of(file.object).least > file.size
+            if file.may_have_old_pages and not (shrinks or self._kernel.lags(file)):
                 await self.drop_all(file)
 
     async def drop_written(self, file: OpenFile, start: int, end: int) -> None:
@@ -400,7 +354,7 @@ class PageCacheIO:
 
         The kernel keeps a partial last page locked until the reply, but serves no reads from it meanwhile.
         """
-        with self._dropping(file):
+        with may_give_up():
             await to_kernel.send_until_blocked(drop_pages(file.object, start, end - start))
 
     async def send_mapped(self, file: OpenFile) -> None:
@@ -409,61 +363,26 @@ class PageCacheIO:
             await self.drop_all(file)
 
     async def drop_all(self, file: OpenFile, *then: bytes) -> None:
-        """Drop a file's cached pages and attributes, and then send the notifications in ``then``.
-
-        Drops of a replicated file are serialized, so that the second of two finds nothing to drop and ends with the
-        first.
-        """
-        async with nullcontext() if file.replicated is None else file.replicated.dropping:
-            had = KernelFileState(0, 0) if file.replicated is None else self._kernel.size_of(file.object)
-            given, rebases = had.given, file.rebases
-            if then or not had.is_uncached:
-                self._kernel.invalidate(file.object)
-                with self._dropping(file) as on_begun:
-                    if had.most > file.size and not then:  # It may wait for a short read, and then for its repetition.
-                        await to_kernel.send_in_steps(drop_pages(file.object), on_begun)
-                    else:
-                        await to_kernel.send(drop_pages(file.object), *then)
-                # Invalidate again only if necessary, or the kernel would ignore a short read that began meanwhile.
-                if then or (file.replicated is None and self._files.is_here(file.known)):
-                    self._kernel.invalidate(file.object)
-                had.dropped = max(had.dropped, given)
-            if had.is_uncached:
-                had.unfilled = range(0)
-            self._kernel.note_current(file, rebases)
-
-    @contextmanager
-    def _dropping(self, file: OpenFile) -> Iterator[Callable[[], None]]:
-        """Record a drop, which disturbs the file when it reaches the kernel.  Yield a function that says it has."""
-        had = KernelFileState(0, 0) if file.replicated is None else self._kernel.size_of(file.object)
-        has_begun = False
-
-        def on_begun() -> None:
-            nonlocal has_begun
-            has_begun, had.begun = True, had.begun + 1
-            self._kernel.disturbed(had)
-
-        had.drops += 1
-        self._drops.append((file, ended := trio.Event()))
-        try:
+        """Drop a file's cached pages and attributes, and then send the notifications in ``then``."""
+        had = KernelFileState(0) if file.replicated is None else self._kernel.size_of(file.object)
+        given, rebases = had.given, file.rebases
+        if then or not had.is_uncached:
+            self._kernel.invalidate(file.object)
             with may_give_up():
-                yield on_begun
-        finally:
-            if not has_begun:
-                on_begun()
-            had.drops, had.begun = had.drops - 1, had.begun - 1
-            self._drops.remove((file, ended))
-            ended.set()
+                await to_kernel.send(drop_pages(file.object), *then)
+            if then or file.replicated is None:
+                self._kernel.invalidate(file.object)
+            had.dropped = max(had.dropped, given)
+        self._kernel.note_current(file, rebases)
 
     # --- reading and writing ------------------------------------------------------------------------------------------
 
-    def read(self, handle: Handle, offset: int, size: int, thread: int = 0, *, direct: bool = False) -> Answer[bytes]:
+    def read(self, handle: Handle, offset: int, size: int, *, direct: bool = False) -> Answer[bytes]:
         """Handle a READ.  ``direct`` is true if it bypasses the page cache."""
         if direct:
             return self._read_direct(handle, offset, size)
         file = handle.file
-        read = self._fetch_and_read if self._kernel.must_confirm(file) else self._read
-        reading, may_be_written = read(handle, offset, size, thread), file.streams or file.can_be_mapped
+        reading, may_be_written = self._read(handle, offset, size), file.streams or file.can_be_mapped
         return self._track_read(file, range(offset, offset + size), reading) if may_be_written else reading
 
     async def _track_read(self, file: OpenFile, pages: range, reading: Answer[bytes]) -> bytes:
@@ -486,14 +405,6 @@ class PageCacheIO:
         self._end_short_append(file, offset + size)
         return await self.layer.read(handle, offset, size)
 
-    async def _fetch_and_read(self, handle: Handle, offset: int, size: int, thread: int) -> bytes:
-        # Forget the old attributes, so that the fetch sends no invalidation, which would make the kernel ignore a short
-        # read.
-        self._files.inodes.forget(handle.file.object)
-        since = self._kernel.generation
-        await self.fetch(handle)
-        return await self._read(handle, offset, size, thread, since)
-
     async def fetch(self, handle: Handle) -> None:
         """Fetch the current state of an open file from the replicas."""
         try:
@@ -502,31 +413,28 @@ class PageCacheIO:
             if not self._files.outlives(handle.file, error.status):
                 raise
 
-    def _read(self, handle: Handle, offset: int, size: int, thread: int, since: float = math.inf) -> Answer[bytes]:
-        self._kernel.note_current(handle.file, handle.rebases)  # By now the open has dropped any old pages.
-        self._kernel.watch(handle.file)
+    async def _read(self, handle: Handle, offset: int, size: int) -> bytes:
+        """Read into the page cache.  A short result is returned only if the kernel's size hides the rest."""
+        file, bounds = handle.file, self._kernel.bounds
+        if self._kernel.must_confirm(file):
+            self._files.inodes.forget(file.object)  # The fetch then need not invalidate the kernel's attributes.
+            await self.fetch(handle)
+        self._kernel.note_current(file, handle.rebases)  # By now the open has dropped any old pages.
+        self._kernel.watch(file)
         if not self._kernel.orders_writes:
-            self._kernel.paged.add(handle.file)
-        if handle.file.replicated is not None:
-            return self._read_shared(handle, offset, size, thread, since)
-        if not self._files.is_here(handle.file.known):
-            return self._read_emptied(handle, offset, size)
-        return self.layer.read(handle, offset, size)
-
-    async def _read_emptied(self, handle: Handle, offset: int, size: int) -> bytes:
-        """Read local contents that another mount has taken over.  The kernel still has their old size.
-
-        An invalidation that waits for this read would make the kernel ignore the short reply, and show zeros.  In that
-        case raise ESTALE, so that it sends the read again.
-        """
-        if not handle.file.may_have_old_pages:
-            self._kernel.unwatch(handle.file)  # The reply leaves no pages that could expire.
-        data = await self.layer.read(handle, offset, size)
-        with trio.move_on_after(_DROP_S):
-            while ends := [ended for file, ended in self._drops if file is handle.file]:
-                await ends[0].wait()
-            return data
-        raise pyfuse3.FUSEError(errno.ESTALE)
+            self._kernel.paged.add(file)
+        if self.sizes.has_failed:  # Fail at the first page, since an error at the last would look like the file's end.
+            await self.sizes.lower_for_read(file, size)
+        while True:
+            # Whatever raises the kernel's size from now on drops these pages first, or leaves a hole.
+            most, version = bounds.of(file.object), (file.attributes, file.changes, file.rebases)
+            data = await (self.layer.read if file.replicated is None else self._read_shared)(handle, offset, size)
+            if len(data) == size or offset + len(data) >= min(most, bounds.of(file.object)):
+                return data
+            if self.sizes.exceeds(file):
+                await self.sizes.lower_for_read(file, size)
+            elif version == (file.attributes, file.changes, file.rebases):  # The size is known, but not its bytes.
+                raise pyfuse3.FUSEError(errno.ESTALE)
 
     def may_be_async(self, request: Write, direct: bool) -> bool:
         """Return whether the kernel may have sent a WRITE without making its thread wait for the reply."""
@@ -570,11 +478,10 @@ class PageCacheIO:
         unlocked = end if end - last == mmap.PAGESIZE or any(last in pages for pages in reads) else last
         if start < unlocked:
             limit = self._limit_of_drop() if _UNLOCKS_WRITTEN_PAGES else trio.move_on_after(_DROP_S)
-            with limit, self._dropping(file):
+            with limit, may_give_up():
                 await to_kernel.send(drop_pages(file.object, start, unlocked - start))
         if unlocked < end:
             await self.drop_written(file, unlocked, end)
-        self._renew_record(file, request.thread)
 
     async def _write_and_drop(self, handle: Handle, request: Write) -> int:
         """Handle an O_DIRECT write.  If that is asynchronous, the kernel may drop the pages only before it."""
@@ -601,6 +508,7 @@ class PageCacheIO:
         rebases = file.rebases
         written = await writing
         if file.rebases != rebases:  # The kernel cached the bytes at an outdated end of file.
+            self._kernel.bounds.may_rise(file.object, request.offset + written)
             await self.drop_written(file, 0, request.offset + written)
         return written
 
@@ -637,61 +545,19 @@ class PageCacheIO:
 
     # --- replicated contents, which other mounts can change too -------------------------------------------------------
 
-    async def _read_shared(self, handle: Handle, offset: int, size: int, thread: int, since: float) -> bytes:
-        """Read replicated contents.
-
-        A short read tells the kernel that the file has shrunk.  If the kernel might keep its old size instead, and show
-        zeros up to it, raise ESTALE so that it sends the read again.  If the request has already waited, ``since`` is
-        the value of ``KernelCaches.generation`` at its arrival.
-        """
+    async def _read_shared(self, handle: Handle, offset: int, size: int) -> bytes:
+        """Read replicated contents, and record that for the appends that must drop the pages."""
         file, had = handle.file, self._kernel.size_of(handle.file.object)
-        if had.drops and file.size < min(had.most, offset + size) and not self._is_undisturbed(file, thread, None):
-            await self._wait_for_drop(file, thread)
-        generation, had.is_read = had.generation, True
-        self._has_woken(file, thread)
+        had.is_read = True
         had.given += 1
         appended = None if file.draft is None else file.draft.appended_from
         follows = appended is not None and offset <= appended < offset + size
         self._end_short_append(file, offset + size)
         had.followers += follows
         try:
-            data = await self.layer.read(handle, offset, size)
+            return await self.layer.read(handle, offset, size)
         finally:
             had.followers -= follows
-        end = offset + len(data)
-        is_repeated = size > mmap.PAGESIZE or not (data or offset in had.unfilled)
-        if is_repeated and not data and offset > file.size and (had.most > file.size or file.may_have_old_pages):
-            # From this reply the kernel would take a wrong size, and then ignore the read that has the right one.
-            self._fail_read(file, thread, offset, size)
-        if len(data) < size and end < had.most:
-            had.lower(end)
-            if self._takes_size(file, thread, generation, since, is_repeated=is_repeated):
-                had.most = end
-                # Drop the pages again later: if the kernel ignores the new size after all, no GETATTR would remove the
-                # zeros.
-                if self._kernel.watches:
-                    file.note_misplaced()
-                self.goes_on(file, thread)
-            elif had.most > file.size:
-                self._fail_read(file, thread, offset, size)
-        return data
-
-    def _fail_read(self, file: OpenFile, thread: int, offset: int, size: int) -> NoReturn:
-        """Raise ESTALE.  The kernel repeats the read if it was readahead, and a program needs the page."""
-        self.goes_on(file, thread)
-        self._kernel.size_of(file.object).note_unfilled(offset, offset + size)
-        raise pyfuse3.FUSEError(errno.ESTALE)
-
-    def _takes_size(self, file: OpenFile, thread: int, generation: int, since: float, *, is_repeated: bool) -> bool:
-        """Return whether the kernel will accept the size that a short read implies.
-
-        Without a record of the thread, nothing shows when the kernel sent the read.  Assume the worst only if the
-        kernel would repeat the read, which it does unless the page was in its cache, as after a partial write.
-        """
-        had = self._kernel.size_of(file.object)
-        may_overlap = is_repeated and file.dirty and had.writer not in (0, thread)
-        is_undisturbed = self._is_undisturbed(file, thread, None if may_overlap else generation)
-        return is_undisturbed and had.generation <= min(generation, since)
 
     def _end_short_append(self, file: OpenFile, end: int) -> None:
         """Treat a short append as finished if a read up to ``end`` reaches it.
@@ -701,16 +567,6 @@ class PageCacheIO:
         appended = None if file.draft is None else file.draft.appended_from
         if appended is not None and appended < end and file in self._parts and self._parts[file].size < FULL_BYTES:
             file.note_append(False)
-
-    async def _wait_for_drop(self, file: OpenFile, thread: int) -> None:
-        """Wait up to ``_DROP_S`` for an invalidation of the file's cached pages that is in progress.
-
-        An invalidation waits for all reads that it affects.  So if it finishes, the current read is not one of them.
-        """
-        assert file.replicated is not None
-        with trio.move_on_after(_DROP_S):
-            async with file.replicated.dropping:
-                self.goes_on(file, thread)
 
     def _is_append(self, file: OpenFile, request: Write) -> bool:
         """Return whether a WRITE appends.  An offset below the kernel's size means RWF_NOAPPEND."""
@@ -727,18 +583,13 @@ class PageCacheIO:
     async def _write_shared(self, handle: Handle, request: Write, direct: bool) -> int:
         """Write replicated contents, and try to prevent a commit between the WRITE requests of one append."""
         file, offset, data, had = handle.file, request.offset, request.data, self._kernel.size_of(handle.file.object)
-        if not request.mapped:  # A hidden thread's id is 0, which has no record: others may share its descriptor.
-            self._has_woken(file, request.thread)
-            had.writer = request.thread
-            for edge in () if direct else (offset, offset + len(data)):
-                if filled := edge % mmap.PAGESIZE:
-                    had.note_unfilled(edge - filled, edge)
         appends = self._is_append(file, request)
         tries_pages = not direct and bool(request.flags & os.O_DIRECT)
         halved = appends and may_be_halved(len(data), direct=direct or request.is_direct)
         part, before, ends_call, overlaps = None, None, False, self.may_be_async(request, direct)
         if halved or (appends and file in self._parts):
-            is_async = overlaps and offset + len(data) <= had.most  # The kernel waits for a write that extends a file.
+            # The kernel waits for a write that extends a file.
+            is_async = overlaps and offset + len(data) <= self._kernel.bounds.of(file.object)
             number = 0 if tries_pages else request.part  # Direct parts of the same call are not counted.
             part = AppendPart.of(handle, request.thread, len(data), is_async=is_async, number=number)
             before = await self._before_part(part, tries_pages)
@@ -759,8 +610,6 @@ class PageCacheIO:
             had.is_read = False
             # An append's offset is not final until it is committed.
             await self.drop_written(file, offset, offset + len(data))
-        if not (mapped or overlaps):  # The write cannot disturb this thread's next request.
-            self._renew_record(file, request.thread)
         return written
 
     async def _after_direct_append(self, handle: Handle, had: KernelFileState, offset: int, size: int) -> None:
@@ -774,7 +623,7 @@ class PageCacheIO:
             if has_others and size < FULL_BYTES:
                 file.note_append(False)
                 await self.layer.contents.catch_up(file)
-            with self._limit_of_drop(), self._dropping(file):
+            with self._limit_of_drop(), may_give_up():
                 await to_kernel.send(drop_pages(file.object, offset - offset % mmap.PAGESIZE))
 
     async def _before_part(self, part: AppendPart, tries_pages: bool) -> Callable[[], None] | None:
@@ -814,7 +663,7 @@ class PageCacheIO:
         file.note_append(False)
 
     def returned(self, file: OpenFile, thread: int) -> None:
-        """Record that a thread is closing or locking a file, which proves that its last write(2) has returned."""
-        self._has_woken(file, thread)
+        """Record that a thread is closing or locking a file, which proves that its last call has returned."""
+        self._kernel.bounds.returned(file.object, thread)
         if thread and file in self._parts and self._parts[file].thread == thread:
             self.end_append(file)

@@ -71,7 +71,7 @@ class PageCacheRevalidator:
     def _has_expired(self, file: OpenFile, watch: WatchedFile, now: float) -> bool:
         is_idle = now > watch.used + IDLE_S + file.known.size / _IDLE_BYTES_PER_S
         is_late = now + TICK_S >= watch.confirmed + self._timeout_s
-        if file.may_have_old_pages:  # A drop fails the short reads that it meets, so wait for a pause if there is time.
+        if file.may_have_old_pages:  # A drop wastes the reads that it meets, so wait for a pause if there is time.
             return is_late or now >= watch.used + TICK_S
         return is_idle or (is_late and not self._files.write_back.lease_on(file.object))
 

@@ -7,6 +7,7 @@ Start at ``handlers``, where :class:`Handlers` is the base class of the file sys
 * ``attributes``: convert attributes for the kernel
 * ``interrupts``: abort requests after a fatal signal or a timeout
 * ``notifications``, ``notifier``: invalidate the kernel's caches from a helper process
+* ``touches``: make the kernel ask for a file's size, through that process
 """
 
 import os

@@ -276,6 +276,10 @@ class CurrentRequest(ctypes.Structure):
 
     is_refilled: int
     part: int
+    notifier: int
+    """The notifier's process id while it touches a file, or else 0."""
+    is_touch: int
+    """Nonzero if that process has made the request.  hooks.c passes its SETATTR on as a GETATTR."""
 
     replies: int
     request_ns: int
@@ -311,8 +315,16 @@ class Handlers(pyfuse3.Operations, ABC):
         """Handle the kernel's eviction of an inode."""
 
     @abstractmethod
-    def on_getattr(self, inode: int, fh: int, ctx: pyfuse3.RequestContext) -> Answer[pyfuse3.EntryAttributes]:
-        """Return an object's attributes.  ``fh`` is the open file whose read or write needs them, or 0."""
+    def on_getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> Answer[pyfuse3.EntryAttributes]:
+        """Return an object's attributes."""
+
+    @abstractmethod
+    def on_touch_lookup(self, name: bytes) -> Answer[pyfuse3.EntryAttributes]:
+        """Return the entry of the file that the notifier is about to touch (see touches.py)."""
+
+    @abstractmethod
+    def on_touch(self, inode: int) -> Answer[pyfuse3.EntryAttributes]:
+        """Return the attributes of a file that the notifier touches, or of the root that it searches for the file."""
 
     @abstractmethod
     def on_read(self, request: Read) -> Answer[bytes]:
@@ -363,6 +375,8 @@ class Handlers(pyfuse3.Operations, ABC):
     # --- methods that pyfuse3 calls -----------------------------------------------------------------------------------
 
     def lookup(self, parent_inode: int, name: bytes, ctx: pyfuse3.RequestContext) -> Answer[pyfuse3.EntryAttributes]:
+        if current.is_touch:
+            return self.on_touch_lookup(name)
         return (self.on_lookup if self.top == ROOT else self._lookup_within)(parent_inode, name, ctx)
 
     async def _lookup_within(self, parent: int, name: bytes, ctx: pyfuse3.RequestContext) -> pyfuse3.EntryAttributes:
@@ -381,7 +395,7 @@ class Handlers(pyfuse3.Operations, ABC):
                 self.on_forget(inode)
 
     def getattr(self, inode: int, ctx: pyfuse3.RequestContext) -> Answer[pyfuse3.EntryAttributes]:
-        return self.on_getattr(inode, current.fh, ctx)
+        return self.on_touch(inode) if current.is_touch else self.on_getattr(inode, ctx)
 
     def read(self, fh: int, off: int, size: int) -> Answer[bytes]:
         # The kernel names a lock owner only in direct reads.

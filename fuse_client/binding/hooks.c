@@ -21,7 +21,7 @@ static struct current {
     uint64_t serial, waiter, thread, uid, gid, flags, mapped, owner;
     uint64_t kind, fh, offset, length, pid, waits, source_fh, source_offset;
     uint64_t locks, revalidates_pages, hides_callers, armed, top, without_acls, async_dio;
-    uint64_t is_refilled, part;
+    uint64_t is_refilled, part, notifier, is_touch;
     uint64_t replies, request_ns, observer;
 } *current;
 
@@ -60,6 +60,7 @@ static int64_t now_ms(void)
 static void note(fuse_req_t req)
 {
     struct fuse_ctx *caller = (struct fuse_ctx *)fuse_req_ctx(req);
+    current->is_touch = current->notifier && caller->pid && getsid(caller->pid) == (pid_t)current->notifier;
     if (current->hides_callers)
         caller->pid = 0;
     current->serial = (uintptr_t)(current->serial + 1);
@@ -147,8 +148,7 @@ static void note_write(fuse_ino_t ino, uint64_t from, uint64_t to, info fi)
 #define LIST(...) __VA_ARGS__
 #define KNOWN(X) \
     X(lookup, (const char *name), (name), ) \
-    X(getattr, (info fi), (fi), current->fh = fi ? fi->fh : 0) \
-    X(setattr, (struct stat *attr, int to_set, info fi), (attr, to_set, fi), attr->st_nlink = to_set) \
+    X(getattr, (info fi), (fi), ) \
     X(mknod, (const char *name, mode_t mode, dev_t rdev), (name, mode, rdev), ) \
     X(mkdir, (const char *name, mode_t mode), (name, mode), ) \
     X(unlink, (const char *name), (name), ) \
@@ -177,6 +177,16 @@ static void note_write(fuse_ino_t ino, uint64_t from, uint64_t to, info fi)
         pyfuse3.name(req, OBJECT(ino), LIST arguments); \
     }
 KNOWN(DEFINE)
+
+static void on_setattr(fuse_req_t req, fuse_ino_t ino, struct stat *attr, int to_set, info fi)
+{
+    note(req);
+    attr->st_nlink = to_set;
+    if (current->is_touch) /* It must change nothing (see touches.py), and both requests have the same reply. */
+        pyfuse3.getattr(req, OBJECT(ino), NULL);
+    else
+        pyfuse3.setattr(req, OBJECT(ino), attr, to_set, fi);
+}
 
 /* The kernel drops an object's ACLs at each LOOKUP and GETATTR, and often asks for them right afterwards. */
 #define ACL_PREFIX "system.posix_acl_"
@@ -346,7 +356,7 @@ static struct fuse_session *new_versioned_session(struct fuse_args *args, const 
         pyfuse3 = ours;
 #define SET(name, ...) ours.name = on_##name;
         KNOWN(SET)
-        SET(init) SET(readlink) SET(symlink) SET(getxattr) SET(setxattr)
+        SET(init) SET(setattr) SET(readlink) SET(symlink) SET(getxattr) SET(setxattr)
         SET(fallocate) SET(lseek) SET(copy_file_range)
         if (current->locks) {
             SET(getlk) SET(setlk) SET(flock)

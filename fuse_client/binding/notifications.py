@@ -13,7 +13,7 @@ import socket
 import struct
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
@@ -94,14 +94,21 @@ class Notifications:
         """Send a notification and wait until the kernel has processed it or is blocked on a locked page."""
         await self._send(notification, until_blocked=True)
 
-    async def send_in_steps(self, notification: bytes, on_begun: Callable[[], None]) -> None:
-        """Send a notification and wait for its end.  Call ``on_begun`` if the notifier shows that the kernel has it."""
-        await self._send(notification, until_blocked=False, on_begun=on_begun)
+    @property
+    def is_connected(self) -> bool:
+        return self._device is not None
 
-    async def _send(self, message: bytes, *, until_blocked: bool, on_begun: Callable[[], None] | None = None) -> None:
+    def start_touch(self, where: bytes, channel: socket.socket) -> int:
+        """Make the notifier touch a file and serve looks on ``channel``.  Return its process id.  Raises OSError."""
+        assert self._device is not None
+        process, messages = self._running_notifier(self._device)
+        socket.send_fds(messages, [_notification(notifier.TOUCH, where)], [channel.fileno()])
+        return process.pid
+
+    async def _send(self, message: bytes, *, until_blocked: bool) -> None:
         try:
             if self._device is not None:
-                await self._by_notifier(self._device, message, until_blocked, on_begun)
+                await self._by_notifier(self._device, message, until_blocked)
         except OSError as error:
             if not self._has_warned:
                 log.warning("no notifier process (%s): if this mount is killed, it may need umount -f", error)
@@ -120,20 +127,21 @@ class Notifications:
 
         trio.lowlevel.spawn_system_task(send)
 
-    async def _by_notifier(
-        self, device: int, message: bytes, until_blocked: bool, on_begun: Callable[[], None] | None
-    ) -> None:
+    def _running_notifier(self, device: int) -> tuple[subprocess.Popen[bytes], socket.socket]:
         if self._notifier is not None and self._notifier[0].poll() is not None:
             self._end_notifier()
-        _, channel = self._notifier = self._notifier or _start_notifier(device)
+        self._notifier = self._notifier or _start_notifier(device)
+        return self._notifier
+
+    async def _by_notifier(self, device: int, message: bytes, until_blocked: bool) -> None:
+        _, channel = self._running_notifier(device)
         done, theirs = socket.socketpair()
         with done:
             with theirs:
-                socket.send_fds(channel, [message], [theirs.fileno()] * (2 if until_blocked or on_begun else 1))
-            if on_begun is not None:
-                await _reply_on(done)
-                on_begun()
-            await _reply_on(done)
+                socket.send_fds(channel, [message], [theirs.fileno()] * (2 if until_blocked else 1))
+            await trio.lowlevel.wait_readable(done)
+            if not done.recv(1):
+                raise OSError("the process has exited or is out of threads")
 
     def _end_notifier(self) -> None:
         if self._notifier is not None:
@@ -145,12 +153,6 @@ class Notifications:
 
 to_kernel: Final = Notifications()
 """The single instance, since a process serves at most one mount."""
-
-
-async def _reply_on(done: socket.socket) -> None:
-    await trio.lowlevel.wait_readable(done)
-    if not done.recv(1):
-        raise OSError("the process has exited or is out of threads")
 
 
 def _start_notifier(device: int) -> tuple[subprocess.Popen[bytes], socket.socket]:

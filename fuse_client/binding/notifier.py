@@ -3,17 +3,22 @@
 Its arguments are the descriptors of a socket and of a clone of the mount's FUSE device.  Each message on the socket
 carries notifications and a reply socket, on which the helper signals completion.  If the reply socket is passed twice,
 the helper also signals as soon as the write blocks in the kernel.
+
+A message of the type ``TOUCH`` is not for the kernel.  touches.py explains it.
 """
 
+import ctypes
 import errno
 import mmap
 import os
+import re
 import signal
 import socket
 import struct
 import sys
 import threading
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Final
 
@@ -29,6 +34,16 @@ STORE: Final = 4
 EXTEND: Final = -STORE
 """The type of a STORE whose one byte is to be sent from unreadable memory, so that only the file's size changes."""
 _UNREADABLE: Final = mmap.mmap(-1, 1, prot=0)
+TOUCH: Final = -1
+"""The type of a message that holds a name, a mount point and a device number, separated by zero bytes."""
+LOOK: Final = struct.Struct("=q??")
+"""The reply to each byte on the socket of a touch: the fields of ``touches.Look``."""
+
+_STATX: Final = struct.Struct("=40xQ208x")
+"""``struct statx``, of which only the size is unpacked."""
+_STATX_SIZE: Final = 0x200
+_AT_EMPTY_PATH, _AT_STATX_FORCE_SYNC, _AT_STATX_DONT_SYNC = 0x1000, 0x2000, 0x4000
+_libc: Final = ctypes.CDLL(None)
 
 
 def write_all(device: int, notifications: bytes) -> None:
@@ -61,17 +76,81 @@ def _reply_when_blocked(thread: str, done: threading.Event, caller: int) -> None
     """Reply once a thread is in uninterruptible sleep, as it is while it waits for a page's lock."""
     try:
         while not done.wait(_POLL_S):
-            with open(f"{thread}/stat", "rb") as stat:
-                if stat.read().rpartition(b") ")[2].startswith(b"D"):
-                    break
+            if _is_blocked(thread):
+                break
     except OSError:
         done.wait(BLOCKED_AFTER_S)
     _reply(caller)
 
 
+def _is_blocked(thread: str) -> bool:
+    with open(f"{thread}/stat", "rb") as stat:
+        return stat.read().rpartition(b") ")[2].startswith(b"D")
+
+
 def _reply(caller: int) -> None:
     with suppress(OSError):  # The mount is no longer waiting for the reply.
         os.write(caller, b".")
+    os.close(caller)
+
+
+class _Toucher(threading.Thread):
+    """The thread that makes the system calls of a touch, which may block."""
+
+    def __init__(self, message: bytes) -> None:
+        super().__init__()
+        self._file_name, self._mountpoint, self._device = message[OUT_HEADER.size :].split(b"\0")
+        self.fd: int | None = None
+        self.in_proc = ""
+
+    def run(self) -> None:
+        self.in_proc = os.path.realpath("/proc/thread-self")
+        for mountpoint in self._mountpoints():
+            with suppress(OSError):
+                self.fd = os.open(os.path.join(mountpoint, self._file_name), os.O_PATH | os.O_NOFOLLOW)
+                break
+        # The kernel refuses the chown on a read-only mount, and for another user's set-id file.
+        if self.fd is not None and _libc.fchownat(self.fd, b"", -1, -1, _AT_EMPTY_PATH):
+            _size_of(self.fd, _AT_STATX_FORCE_SYNC)
+
+    def _mountpoints(self) -> Iterator[bytes]:
+        """Yield the original mount point, and then all places to which the mount has been moved or bound."""
+        yield self._mountpoint
+        with suppress(OSError), open("/proc/self/mountinfo", "rb") as table:
+            for row in table.readlines():
+                _, _, device, root, path, *_ = row.split(b" ")
+                if (device, root) == (self._device, b"/"):
+                    yield re.sub(rb"\\([0-7]{3})", lambda escape: bytes([int(escape[1], 8)]), path)
+
+    def look(self) -> bytes:
+        is_done = not self.is_alive()  # This comes first, so that the last look shows the final size.
+        size = -1 if self.fd is None else _size_of(self.fd, _AT_STATX_DONT_SYNC)
+        try:
+            is_blocked = bool(self.in_proc) and _is_blocked(self.in_proc)
+        except OSError:
+            is_blocked = self.is_alive()
+        return LOOK.pack(size, is_blocked, is_done)
+
+
+def _size_of(fd: int, flags: int) -> int:
+    """Return a file's size according to statx(2), or -1."""
+    status = ctypes.create_string_buffer(_STATX.size)
+    if _libc.statx(fd, b"", _AT_EMPTY_PATH | flags, _STATX_SIZE, status):
+        return -1
+    return int(_STATX.unpack(status.raw)[0])
+
+
+def _touch(_device: int, message: bytes, caller: int) -> None:
+    """Touch a file, and serve looks until the mount wants no more.  Closing the socket signals the end."""
+    toucher = _Toucher(message)
+    with suppress(RuntimeError):  # No thread can be started.
+        toucher.start()
+        with suppress(OSError):
+            while os.read(caller, 1):
+                os.write(caller, toucher.look())
+        toucher.join()
+    if toucher.fd is not None:
+        os.close(toucher.fd)
     os.close(caller)
 
 
@@ -104,7 +183,8 @@ def _main(mount: socket.socket, device: int) -> None:
         try:
             # A truncated message means that this process is out of descriptors.
             if callers and not flags & socket.MSG_CTRUNC:
-                threading.Thread(target=_serve, args=(device, notifications, *callers)).start()
+                serve = _touch if OUT_HEADER.unpack_from(notifications)[1] == TOUCH else _serve
+                threading.Thread(target=serve, args=(device, notifications, *callers)).start()
                 continue
         except RuntimeError:  # No thread can be started.
             pass

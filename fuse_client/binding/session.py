@@ -14,6 +14,7 @@ import pyfuse3
 from qunfs.base._causes import MOUNT_REFUSED
 from qunfs.fuse_client.binding import KERNEL_RELEASE, hooks_library, interrupts
 from qunfs.fuse_client.binding.handlers import Handlers, current
+from qunfs.fuse_client.binding.touches import touches
 from qunfs.host.fuse_checks import DEVICE, require_fusermount
 from qunfs.host.proc_files import OLDEST_KERNEL
 from qunfs.protocol.model.errors import LocalError
@@ -59,6 +60,7 @@ def start(handlers: Handlers, mountpoint: Path, options: set[str], *, locks: boo
     if len(fresh) != 1:
         pyfuse3.close()
         raise LocalError(f"{DEVICE}: {len(fresh)} descriptors after mounting {mountpoint}; expected one")
+    touches.mounted_at(mountpoint)
     return fresh.pop()
 
 

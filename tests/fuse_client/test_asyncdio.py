@@ -107,7 +107,7 @@ async def test_the_event_loop_reads_nothing_about_a_writer_who_may_not_be_waitin
     for module, name in [(caller_syscalls, "read_proc"), (proc_files, "read_whole"), (thread_status, "read_whole")]:
         monkeypatch.setattr(module, name, read)
     monkeypatch.setattr(pyfuse3, "invalidate_inode", lambda *_, **__: None)
-    log.mount.kernel.size_of(log.handle.file.object).most = 2 * FULL_BYTES
+    log.mount.kernel.bounds.may_rise(log.handle.file.object, 2 * FULL_BYTES)
     await log.pages.write(log.handle, Write(1, 7, 0, 0, 0, bytes(FULL_BYTES), APPEND, False), True)
     log.handle.file.note_append(False)
     await log.mount.io.commit(log.handle.file)

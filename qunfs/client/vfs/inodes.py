@@ -68,17 +68,12 @@ class Dentry:
 class KernelFileState:
     """The kernel's cached view of a replicated file: its size, and counters for its attributes and pages.
 
-    The size is known only to lie between ``least`` and ``most``, because the kernel may ignore replies.
+    The size is known only to be at least ``least``, because the kernel may ignore replies.
     """
 
     least: int
-    most: int
     own: int = 0
     """Size that the kernel had before the current write: ``least``, without increases pushed to it by the mount."""
-    generation: int = 0
-    """Sequence number of the last event that affected the kernel's view of this file.  All files share the counter."""
-    drops: int = 0
-    """Number of page invalidations in progress.  Each may reach the kernel at any moment."""
     given: int = 1
     """Number of replies that have left attributes or pages in the kernel's cache."""
     dropped: int = 0
@@ -89,26 +84,15 @@ class KernelFileState:
     """Number of reads that wait for appends to be committed.  They keep the last page locked, hiding its zero tail."""
     stored: int = 0
     """The largest size that the mount has pushed to the kernel.  It may arrive after a later truncation."""
-    writer: int = 0
-    """The thread that wrote last, or 0 if it is hidden."""
-    unfilled: range = range(0)
-    """A span around the pages that writes and failed reads may have left incomplete.  Their reads are not repeated."""
-    begun: int = 0
-    """Number of the ``drops`` that are known to have reached the kernel, and so disturb no later request."""
 
     @property
     def is_uncached(self) -> bool:
-        """True if the kernel has nothing cached.  A needless invalidation would make it ignore the next size."""
+        """True if the kernel has nothing cached, so that there is nothing to drop."""
         return self.dropped == self.given
 
     def lower(self, size: int) -> None:
         """Lower the bounds, because the kernel may accept this smaller size."""
         self.least, self.own = min(self.least, size), min(self.own, size)
-
-    def note_unfilled(self, start: int, end: int) -> None:
-        """Extend ``unfilled`` to cover these bytes."""
-        old = self.unfilled
-        self.unfilled = range(min(old.start, start), max(old.stop, end)) if old else range(start, end)
 
 
 @dataclass(eq=False, slots=True)

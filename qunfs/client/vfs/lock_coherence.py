@@ -62,6 +62,9 @@ class PageCacheHooks(Protocol):
     async def refresh(self, file: OpenFile) -> None:
         """Invalidate the kernel's cached pages and attributes of a file."""
 
+    async def lower_sizes(self) -> None:
+        """Make the kernel take the size of each open file that has been shortened."""
+
     async def send_mapped(self, file: OpenFile) -> None:
         """Make the kernel write back the dirty pages of the file's memory mappings."""
 
@@ -146,6 +149,7 @@ class FileLocks:
                 await self._refresh_locked(obj)
         except ExceptionGroup as errors:  # Log the underlying error instead of the group.
             raise main_error(errors) from None
+        await self.pages.lower_sizes()
 
     async def _refresh_locked(self, obj: int) -> None:
         file = self._files.find(obj)

@@ -24,6 +24,8 @@ class Dropped(list):
 
     send_mapped = refresh
 
+    async def lower_sizes(self): ...
+
 
 async def write(site, obj, data):
     handle = await site.open(obj)

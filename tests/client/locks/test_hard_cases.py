@@ -317,6 +317,8 @@ class Mapping:
     async def refresh(self, file):
         await self.send_mapped(file)
 
+    async def lower_sizes(self): ...
+
     async def send_mapped(self, file):
         if file is self._handle.file and self.data:
             data, self.data = self.data, b""

@@ -255,18 +255,8 @@ class Program:
             with mmap.mmap(self._open(os.O_RDONLY), start + len(expected), prot=mmap.PROT_READ) as mapping:
                 found = self._copy(mapping, start, len(mapping))
         else:
-            fd = self._open(*READING, os.O_RDONLY | os.O_DIRECT)
-            found = self._read_shortened(fd, size, start)
-            while 0 < len(found) < len(expected) and not len(found) % PAGE:
-                self.report.counts["reads cut short"] += 1
-                if not (more := self._read_shortened(fd, size - len(found), start + len(found))):
-                    break
-                found += more
+            found = os.pread(self._open(*READING, os.O_RDONLY | os.O_DIRECT), size, start)
         self._check(found, expected, f"the locked bytes from {start}")
-
-    def _read_shortened(self, fd: int, size: int, offset: int) -> bytes:
-        """Read a file that another mount may have shortened.  That can give ESTALE, or end early at a page's end."""
-        return persist(lambda: os.pread(fd, size, offset), errno.ESTALE)
 
     def read_locked(self) -> None:
         with self._locked(fcntl.F_RDLCK, start := self._dice.choice([0, PAGE, PAGE])) as copy:
