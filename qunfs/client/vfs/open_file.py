@@ -119,8 +119,6 @@ class ReplicatedState:
     """Without ``-o writeback``, a copy of the writes of a queued commit, kept until the replicas accept it."""
     is_provisional: bool = field(default=False, kw_only=True)
     """True if the version that the writes build on includes appends still queued, whose offset may yet change."""
-    dropping: CheapLock = field(default_factory=CheapLock, kw_only=True)
-    """Lock that is held while the kernel invalidates the file's pages."""
 
 
 @dataclass(eq=False, slots=True)
