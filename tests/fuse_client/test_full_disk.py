@@ -8,7 +8,9 @@ from contextlib import suppress
 
 import pytest
 
+from tests.support.content_files import content_file
 from tests.support.disks import FILE_SYSTEMS, disk, format_image, leave_free, switch_of
+from tests.support.disks import fill as fill_disk
 from tests.support.syscalls import refused
 
 pytestmark = pytest.mark.full
@@ -119,6 +121,18 @@ def test_names_and_attributes_go_on(m, small):
     assert (m / "d" / "renamed").read_bytes() == b"y" * 100_000
     assert sorted(os.listdir(m)) == ["d", "kept", "kept too", "link"]
     assert ((m / "kept").read_bytes(), (m / "kept").stat().st_mtime_ns) == (b"kept", 2)
+
+
+@pytest.mark.parametrize("small", FILE_SYSTEMS, indirect=True)
+def test_a_file_is_shortened_although_its_directory_cannot_grow(m, small):
+    (m / "f").write_bytes(b"x" * BLOCK)
+    path = content_file(small / "contents", (m / "f").stat().st_ino)
+    fill_disk(small / "the rest")
+    with suppress(OSError):
+        for number in range(1000):
+            os.link(small / "the rest", path.with_name(f"{number:024}"))
+    os.truncate(m / "f", 4096)
+    assert (m / "f").read_bytes() == b"x" * 4096
 
 
 @on(*FILE_SYSTEMS)

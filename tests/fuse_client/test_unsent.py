@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.support.content_files import content_file
 from tests.support.disks import disk, switch_of
 from tests.support.journal_samples import SEALED
 from tests.support.programs import eventually, said, stopped
@@ -148,7 +149,7 @@ def test_a_restart_of_the_machine_loses_the_rest_and_damages_no_file(holder, oth
 
 def test_a_mount_that_is_killed_during_a_truncation_finishes_it(site, holder, other):
     path = filled(holder, "f") / "f"
-    contents = holder.contents_of(path)
+    obj = path.stat().st_ino
     found = os.open(path, os.O_WRONLY)  # going by the path may need the replicas, for the root is not delegated
     with ThreadPoolExecutor(1) as pool, site.without_quorum():
         pool.submit(os.ftruncate, found, 3)
@@ -158,7 +159,7 @@ def test_a_mount_that_is_killed_during_a_truncation_finishes_it(site, holder, ot
             holder.kill()
             with contextlib.suppress(OSError):
                 os.close(found)
-    assert contents.read_text() == "old f"
+    assert content_file(holder.contents, obj).read_text() == "old f"
     holder.start()
     assert path.read_text() == "old"
     assert other.view(path).stat().st_size == 3

@@ -6,6 +6,7 @@
     FOLDER/cluster.id      the cluster that owns the folder: see store_ownership.py
     FOLDER/power.json      the record of power cuts: see power_cuts.py
     FOLDER/outdated.json   in a copy, the files that an earlier release has found to be outdated
+    FOLDER/runs            the ids of its mounts, in order: see content_versions.py
     FOLDER/unsaved         replicated files with writes only in memory: see write_errors.py
     FOLDER/data/XX/ID.B-V  the data of object ID, whose last two digits are XX: see content_versions.py for B and V
     FOLDER/spare/removed-N the data of a removed object that the kernel may still read, or that is not yet freed
@@ -39,6 +40,7 @@ import uuid
 from collections.abc import AsyncIterator, Callable
 from contextlib import suppress
 from enum import Enum, auto
+from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -46,8 +48,9 @@ from typing import Final, NamedTuple
 from qunfs.base.paths import OwnerRights, chown_remedy, pinned, read_small
 from qunfs.client.vfs.background_free import BackgroundFreer
 from qunfs.client.vfs.content_index import ContentIndex
-from qunfs.client.vfs.content_versions import NO_VERSION, ContentName, number_of
+from qunfs.client.vfs.content_versions import NO_VERSION, ContentName, RunHistory, number_of
 from qunfs.client.vfs.power_cuts import PowerCuts, forget_appends, true_size
+from qunfs.client.vfs.rename_reserve import RenameReserve
 from qunfs.client.vfs.sync_tracker import SyncTracker
 from qunfs.nfs.types import fattr3
 from qunfs.protocol.model.errors import LocalError
@@ -116,6 +119,8 @@ class ContentStore:
             """Called with the id of another store, to log which client has that."""
             self.cuts: Final = PowerCuts(self.pinned)
             self._outdated = _read_outdated(self.pinned / "outdated.json")
+            self._history = RunHistory(self.pinned, self.cuts.run.id)
+            self._reserve = stack.enter_context(contextlib.closing(RenameReserve(self.pinned)))
             self.index: Final = ContentIndex(self._data)
             self.syncing: Final = SyncTracker(self.pinned, self.index, self.cuts)
             stack.callback(self.syncing.close)
@@ -124,21 +129,31 @@ class ContentStore:
     @contextlib.asynccontextmanager
     async def serving(self) -> AsyncIterator[None]:
         """Run the background tasks that sync the folder and free removed files, for the duration of the block."""
+        with suppress(OSError):  # If the replicas are later restored, the files of this run then count as outdated.
+            self._history.add_present()
+        self._reserve.fill()
         async with self.syncing.running():
             with self.freeing.running():
                 yield
 
+    def includes(self, name: ContentName, committed: int) -> bool:
+        """Return whether contents have the replicas' version or were made from it, also if the replicas are older."""
+        return name.includes(committed) or self._history.leads_to(committed, name)
+
     def is_outdated(self, told: fattr3, contents: os.stat_result) -> bool:
         """Return whether a file has been changed through another copy of the folder, or through a later state of it."""
         name = self.index.name(told.fileid)
-        if not name.includes(told.generation):
-            return not self.cuts.excusing(told.generation, contents)
+        if not self.includes(name, told.generation):
+            cuts = self.cuts.excusing(told.generation, contents)
+            # A file that has missed a rename has missed all later changes too, unless somebody has put it there since.
+            is_untouched = contents.st_ctime_ns <= told.ctime + _TIMESTAMP_SLACK_NS
+            return not any(is_untouched or span.is_unsynced(name.version) for span in cuts)
         listed = None if name.version else self._outdated.get(told.fileid)
         return listed is not None and told.ctime > listed[0] and contents.st_mtime_ns <= listed[1]
 
     def rename(self, obj: int, fd: int, name: ContentName) -> None:
         """Put versions into the name of an object's open content file."""
-        if self.freeing.with_room(self.index.rename, obj, name):
+        if self._reserve.with_room(partial(self.freeing.with_room, self.index.rename, obj, name)):
             self.syncing.changed(obj, fd)
             self.syncing.changed(self.index.directory(obj))
 
@@ -436,7 +451,7 @@ def compare(store: ContentStore, told: fattr3, fd: int | None) -> tuple[ContentS
         is_unsaved = any(span.saved <= told.ctime + _TIMESTAMP_SLACK_NS for span in cuts)
         return ContentState.SHORTENED if is_unsaved else ContentState.DAMAGED, 0
     status, name = os.fstat(fd), store.index.name(told.fileid)
-    is_older = not name.includes(told.generation)
+    is_older = not store.includes(name, told.generation)
     if is_older and told.size == 0:  # Whatever else the folder has missed, the file is empty now.
         return ContentState.BEHIND, 0
     if store.is_outdated(told, status):

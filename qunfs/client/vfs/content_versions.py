@@ -8,13 +8,18 @@ content file's name, which every backup tool preserves.  A version is an integer
 * The *run* is a random id for one start of a mount or NFS server.  It tells apart the commits of two copies.
 
 A content file is renamed after the writes that the version covers, and before the commit.  So its name also has the
-*base*, the last version that the replicas had confirmed then.
+*base*, the last version that the replicas had confirmed then.  ``FOLDER/runs`` lists the folder's runs in order.
 """
 
+import os
 import re
 import secrets
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
 from typing import Final, NamedTuple
 
+from qunfs.base.paths import OwnerRights
 from qunfs.objects.codes import VERSION_END
 
 _RUN_END: Final = 1 << 21
@@ -65,12 +70,9 @@ class ContentName(NamedTuple):
         return self.version == (committed if number_of(committed) else 0)
 
     def includes(self, committed: int) -> bool:
-        """Return whether the contents have the replicas' version, or were made from it.
-
-        The second holds if a commit has not arrived, or if the replicas were restored to an earlier state.
-        """
+        """Return whether the contents have the replicas' version, or a later one whose commit has not arrived."""
         number = number_of(committed)
-        if not number or committed in self or number < number_of(self.base):
+        if not number or committed in self:
             return True
         return run_of(committed) == run_of(self.version) and number < number_of(self.version)
 
@@ -98,3 +100,32 @@ class Run:
             self.pass_number(number_of(version))
         self.number += 1
         return self.number << _NUMBER_SHIFT | _SYNCED * synced | self.id
+
+
+class RunHistory:
+    """The runs that a folder has had, which show whether replicas that were restored have one of its own versions."""
+
+    def __init__(self, folder: Path, present: int) -> None:
+        self._path, self._present = folder / "runs", present
+
+    def add_present(self) -> None:
+        """Append the present run.  Raises OSError."""
+        with OwnerRights(self._path.parent):
+            fd = os.open(self._path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+        with open(fd, "wb") as file:
+            file.write(b"%x\n" % self._present)
+
+    @cached_property
+    def _places(self) -> dict[bytes, int]:
+        lines = []
+        with suppress(FileNotFoundError):
+            lines = self._path.read_bytes().split()
+        return {run: place for place, run in enumerate([*lines, b"%x" % self._present])}
+
+    def leads_to(self, committed: int, name: ContentName) -> bool:
+        """Return whether a version came before a content file's in this folder.  Raises OSError.
+
+        A lower number is not enough: after a restore, another copy of the folder uses the same numbers again.
+        """
+        first, last = (self._places.get(b"%x" % run_of(version), -1) for version in (committed, name.version))
+        return 0 <= first <= last and number_of(committed) < number_of(name.base)

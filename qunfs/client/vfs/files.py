@@ -310,6 +310,8 @@ class FileTable:
         is_newly_removed = not file.removed
         file.note_removal(is_unreported=False)
         fd = self._contents.open(obj, attributes) if is_newly_removed and not file.local.loaded else None
+        if fd is not None and attributes.size:
+            file.local.was_outdated = self._contents.is_outdated(attributes, os.fstat(fd))
         file.remove(attributes, partial(self._has_contents, file), fd)
         if is_newly_removed and not attributes.nlink:
             self.write_back.afterwards(obj, file.confirm_removal)

@@ -217,7 +217,7 @@ class FolderRecorder:
 def _entry_for(folder: KnownFolder, old: IndexEntry) -> IndexEntry:
     if folder.loss is None:
         return IndexEntry()
-    return IndexEntry(folder.loss, old.sample or folder.record.sample)
+    return IndexEntry(folder.loss, old.sample or folder.record.sample, old.mark or folder.record.mark)
 
 
 def _is_same(path: Path, other: Path) -> bool:

@@ -62,10 +62,11 @@ class Loss(StrEnum):
 
 
 class IndexEntry(NamedTuple):
-    """The loss that a mount has found, which lets other hosts report it, and the record's ``sample`` at that time."""
+    """The loss that a mount has found, which lets other hosts report it, and the record's fields at that time."""
 
     loss: Loss | None = None
     sample: int = 0
+    mark: int = 0
 
 
 Index = dict[bytes, IndexEntry]
@@ -119,9 +120,9 @@ async def read_index(registers: Registers, client: str) -> Index:
     index: Index = {}
     for store, entry in list((await _read(registers, _index_name(client))).items())[-INDEX_MAX:]:
         with suppress(ValueError, TypeError):
-            loss, sample = entry
-            if len(bytes.fromhex(store)) == 16 and _is_valid(sample, int):
-                index[bytes.fromhex(store)] = IndexEntry(None if loss is None else Loss(loss), sample)
+            loss, sample, mark = entry
+            if len(bytes.fromhex(store)) == 16 and _is_valid(sample, int) and _is_valid(mark, int):
+                index[bytes.fromhex(store)] = IndexEntry(None if loss is None else Loss(loss), sample, mark)
     return index
 
 

@@ -300,18 +300,19 @@ class LocalContents(ContentsBackend):
         if new.wrote and file.local.rewritten:
             file.local.rewritten = False
             self._syncing.soon(file.object)
+        committed = file.known.generation
         while True:
-            before, committed = file.local.name, file.known.generation
-            result = await self._send_version(file, new, who, guard)
+            before = file.local.name
+            result = await self._send_version(file, new, who, guard, committed)
             after = result.obj_wcc.after
             if result.status is not nfsstat3.NFS3ERR_REMOTE or after is None or after.generation == committed:
                 break
-            # An earlier commit from this folder may have arrived late.  Emptying a file overrides any other.
-            if not (_empties(new) or (after.store == self._store.identity and before.includes(after.generation))):
+            # An earlier commit from this folder may have arrived late, or the replicas may have lost one.
+            is_own = after.store in (b"", self._store.identity) and self._store.includes(before, after.generation)
+            if not ((is_own and before.version) or _empties(new)):  # Emptying a file overrides any other commit.
                 break
             self._files.learn(after, asked)
-            if file.known.generation == committed:
-                break
+            committed = after.generation
         if self._files.outlives(file, result.status):
             return
         if result.status == nfsstat3.NFS3ERR_REMOTE and file.dirty and file.local.appended_from is None:
@@ -320,14 +321,16 @@ class LocalContents(ContentsBackend):
         self._files.check(result.status, file.object)
         file.local.commit_in_doubt = file.known.size != new.size
 
-    async def _send_version(self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None) -> SETATTR3res:
-        """Send a SETATTR that gives the file a new version, on condition that it still has the one known here."""
+    async def _send_version(
+        self, file: OpenFile, new: sattr3, who: Credentials, guard: int | None, committed: int
+    ) -> SETATTR3res:
+        """Send a SETATTR that gives the file a new version, on condition that its present one is ``committed``."""
         before, was_outdated = file.local.name, file.is_outdated
         if was_outdated and not _empties(new):
             return SETATTR3res(nfsstat3.NFS3ERR_REMOTE)
-        version = self._raise_version(file, empties=_empties(new))
+        version = self._raise_version(file, committed, empties=_empties(new))
         file.local.named = None
-        new = new._replace(generation=None if _empties(new) and not version else file.known.generation)
+        new = new._replace(generation=None if _empties(new) and not version else committed)
         setattr_ = partial(self._service.setattr, who, file.object, new, guard, version)
         # Truncating the content file afterwards cannot be undone, so a shrinking SETATTR must not stay queued.
         shrinks = new.size is not None and new.size < file.known.size
@@ -341,12 +344,12 @@ class LocalContents(ContentsBackend):
                 self._store.rename(file.object, file.local.fd, before)
         return result
 
-    def _raise_version(self, file: OpenFile, *, empties: bool = False, synced: bool = False) -> int:
+    def _raise_version(self, file: OpenFile, committed: int, *, empties: bool = False, synced: bool = False) -> int:
         """Return a version for the next commit, after putting it into the content file's name.
 
         Return 0 if the cluster's protocol has no versions.
         """
-        local, committed, client = file.local, file.known.generation, self._files.write_back.client
+        local, client = file.local, self._files.write_back.client
         if client is not None and client.protocol < CONTENT_VERSIONS:
             return 0
         if local.named == file.changes and not empties:
@@ -368,7 +371,7 @@ class LocalContents(ContentsBackend):
         size = size_of(fd)
         try:
             if file.dirty:  # The name must be on the disk before the replicas hear that this version is.
-                self._raise_version(file, synced=True)
+                self._raise_version(file, file.known.generation, synced=True)
             named, file.local.named = file.local.named, None
             await self._syncing.sync(file.object, fd)
             self._errors.require_saved(file.object)

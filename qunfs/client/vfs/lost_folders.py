@@ -4,7 +4,6 @@ Only its own host can see a folder.  Other hosts go by the loss that a mount the
 """
 
 import os
-import re
 import shlex
 import socket
 import uuid
@@ -20,6 +19,8 @@ from qunfs.base.formatting import plain
 from qunfs.base.paths import read_small
 from qunfs.client.driver.registers import Registers
 from qunfs.client.vfs import store_ownership
+from qunfs.client.vfs.content_index import object_of
+from qunfs.client.vfs.content_versions import ContentName, number_of
 from qunfs.client.vfs.folder_registers import FolderRecord, Index, IndexEntry, Loss, read_record
 from qunfs.cluster import Client, Cluster
 
@@ -29,8 +30,6 @@ _LOSSES: Final = {
     Loss.EMPTIED: "has lost the files in data/",
     Loss.HANDED_OVER: "belongs to another cluster now",
 }
-_CONTENT_FILE: Final = re.compile(r"[0-7][0-9a-f]{15}")
-"""The start of a content file's name, which is the object's id."""
 
 
 class KnownFolder(NamedTuple):
@@ -87,8 +86,8 @@ def any_object_in(folder: Path) -> int:
     for part in (folder / "data").iterdir():
         with suppress(NotADirectoryError), os.scandir(part) as entries:
             for entry in entries:
-                if found := _CONTENT_FILE.match(entry.name):
-                    return int(found[0], 16)
+                if obj := object_of(part.name, entry.name):
+                    return obj
     return 0
 
 
@@ -111,7 +110,12 @@ def is_emptied(folder: Path, entry: IndexEntry) -> bool:
         return False
     if not entry.sample:
         return not any_object_in(folder)
-    return not any(folder.glob(f"data/{entry.sample & 0xFF:02x}/{entry.sample:016x}*"))
+    # A backup may lack the sample, so any version from before the loss counts too.
+    for path in folder.glob("data/??/*"):
+        obj, name = object_of(path.parent.name, path.name), ContentName.parse(path.suffix)
+        if obj == entry.sample or (obj and name and 0 < number_of(name.version) <= entry.mark):
+            return False
+    return True
 
 
 async def known_folders(registers: Registers, client: Client, index: Index) -> list[KnownFolder]:

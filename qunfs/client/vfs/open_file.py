@@ -48,6 +48,8 @@ class LocalState:
     """The versions of the open contents.  The content file's name may lag until the next commit."""
     named: int | None = None
     """Number of the last change that :attr:`name` covers, while no commit has been sent with that version."""
+    was_outdated: bool = False
+    """True if the contents were outdated when the file was removed."""
     is_new: bool = False
     """True if the file was created by an open and has no content file yet."""
     reads_only: bool = False
@@ -208,7 +210,9 @@ class OpenFile:
     @property
     def is_outdated(self) -> bool:
         """True if another copy of the contents folder has changed the file since its content file was opened here."""
-        return self.local.fd is not None and not self.removed and not self.local.name.includes(self.known.generation)
+        if self.local.fd is None:
+            return False
+        return self.local.was_outdated if self.removed else not self.local.name.includes(self.known.generation)
 
     @property
     def holds_data(self) -> bool:

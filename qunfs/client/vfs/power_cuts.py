@@ -68,9 +68,13 @@ class PowerCutSpan(NamedTuple):
     """The run that lost power, or 0 if an earlier release recorded the span."""
     mark: int = 0
 
+    def is_unsynced(self, version: int) -> bool:
+        """Return whether the run that lost power made a version after its last full sync."""
+        return run_of(version) == self.run and number_of(version) > self.mark
+
     def may_lack(self, version: int) -> bool:
         """Return whether a committed version may not have reached the disk."""
-        return run_of(version) == self.run and number_of(version) > self.mark and not is_synced(version)
+        return self.is_unsynced(version) and not is_synced(version)
 
     def ended(self) -> "PowerCutSpan":
         """Return the span with an open end set to now, unless the clock is still behind after the restart."""
@@ -122,7 +126,7 @@ def _saved_until(folder: Path, since: int) -> int:
     """Return the time up to which creations and removals have survived a power cut, given that of the last sync."""
     if _btrfs_id(folder):  # An fsync saves its own file's name, and not those that were made before.
         return since
-    return max((each.stat().st_mtime_ns for each in folder.glob("data/??")), default=0)
+    return max((each.stat().st_ctime_ns for each in folder.glob("data/??")), default=0)
 
 
 def is_copy(folder: Path) -> bool:
@@ -165,7 +169,8 @@ class PowerCuts:
         self.run.pass_number(self.mark)
         status = self._path.stat()
         # A restore in place may keep the inode number, but it cannot set a ctime.
-        if note["inode"] != status.st_ino or status.st_ctime_ns > status.st_mtime_ns + _RENAMING_NS:
+        is_copied = note["inode"] != status.st_ino or status.st_ctime_ns > status.st_mtime_ns + _RENAMING_NS
+        if is_copied or note.get("data", self._data_inode()) != self._data_inode():
             return  # The folder was copied or restored, so a power cut does not explain missing writes.
         cuts = zip_longest(note["cuts"], note.get("runs", ()), fillvalue=())
         spans = [PowerCutSpan(*map(int, (*times, *run))) for times, run in cuts]
@@ -178,6 +183,11 @@ class PowerCuts:
             spans.append(PowerCutSpan(since, _OPEN_END, saved, int(note.get("run", 0)), self.mark).ended())
             self.is_new = True
         self.spans = spans[-_SPANS_MAX:]
+
+    def _data_inode(self) -> int:
+        with suppress(FileNotFoundError):
+            return self._path.with_name("data").stat().st_ino
+        return 0
 
     def compare_mark(self, recorded: int) -> None:
         """Take in the mark that the replicas have for this folder.  Call this before any file is used.
@@ -210,7 +220,7 @@ class PowerCuts:
         """Write and sync the note.  Spaces cover the rest of a longer one, so that one write replaces it."""
         status = os.fstat(file.fileno())
         note = {"format": _FORMAT, "inode": status.st_ino, "cache": self._cache, "since": since}
-        note |= {"run": self.run.id, "mark": mark}
+        note |= {"data": self._data_inode(), "run": self.run.id, "mark": mark}
         note |= {"cuts": [span[:3] for span in self.spans], "runs": [span[3:] for span in self.spans]}
         file.write(json.dumps(note).ljust(status.st_size - 1).encode() + b"\n")
         file.flush()

@@ -1,7 +1,7 @@
 """Run a file system check: list all objects, walk the tree, confirm suspected faults, and optionally repair them."""
 
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
@@ -53,6 +53,8 @@ class Check:
     """Called with a replica's number as soon as it is proven to contradict the others."""
     compare_mark: Callable[[ContentStore], Awaitable[None]] | None = None
     """The function that compares the opened folder with its record on the replicas."""
+    lost_folders: Mapping[bytes, str] = field(default_factory=dict)
+    """Map from the store id of each lost contents folder to a description of the loss."""
 
     async def run(self) -> Report:
         """Run the check, with repairs if ``repair`` is set.  Raise LocalError if too few replicas reply."""
@@ -72,6 +74,7 @@ class Check:
                 report.notes.append(f"only {FINDINGS_MAX} files with lost bytes are listed: check again afterwards")
             await self._check_namespace(book, census, report)
             await self._check_contents(book, report)
+            self._check_lost_folders(book, report)
             await self._compare_replicas(book, census, report)
         return report
 
@@ -122,6 +125,14 @@ class Check:
             report.notes.append(f"{book.path(obj)} has lost its last unsynced bytes in a power cut")
         report.contents = check.files
         report.faults += faults
+
+    def _check_lost_folders(self, book: ScanDatabase, report: Report) -> None:
+        listed = {fault.obj for fault in report.faults}
+        query = "SELECT id FROM object WHERE state = 1 AND type = 1 AND size > 0 AND store = ? LIMIT ?"
+        for store, loss in self.lost_folders.items():
+            for (obj,) in list(book.each(query, store, FINDINGS_MAX)):
+                if obj not in listed:
+                    report.faults.append(Fault(Kind.NO_CONTENTS, obj, text=loss, path=book.path(obj)))
 
     async def _compare_replicas(self, book: ScanDatabase, census: Census, report: Report) -> None:
         """Report replicas that lag or contradict the others.  With ``repair``, bring lagging ones up to date."""

@@ -8,12 +8,13 @@ from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
+import trio
 
 from qunfs import cluster
 from qunfs.client.driver.wall_clock import WALL
 from qunfs.client.vfs import power_cuts, store_ownership
 from qunfs.client.vfs.content_store import ContentStore
-from qunfs.client.vfs.content_versions import ContentName, Run, number_of
+from qunfs.client.vfs.content_versions import ContentName, Run, RunHistory, number_of
 from qunfs.client.vfs.errors import StatusError
 from qunfs.nfs.types import SET_TO_CLIENT_TIME, sattr3
 from qunfs.objects.codes import VERSION_END
@@ -221,6 +222,59 @@ async def test_a_folder_serves_replicas_that_were_restored_to_an_earlier_state(s
         assert [await m.get(obj), (await told(m, obj)).size] == [b"less", 4]
 
 
+@pytest.mark.parametrize("part", ["", "/data"])
+async def test_a_backup_from_an_abandoned_history_is_outdated(site, part):
+    (obj,) = await site.files(1)
+    site.copy(target="monday")
+    rows = site.core.state.rows[obj]
+    before = list(rows.scan(b"", None))
+    async with site.mounted() as m:
+        for _ in range(9):
+            await m.put(obj, b"tuesday")
+    for row in before:
+        rows.put(*row)
+    async with site.mounted("monday") as m:
+        await m.put(obj, b"wednesday")
+    site.copy("live" + part, "monday" + part, "rsync")
+    async with site.mounted("monday") as m:
+        await refuses(m, obj)
+
+
+def test_the_format_of_the_runs(tmp_path):
+    (tmp_path / "runs").write_bytes(b"1f\n7\n")
+    history = RunHistory(tmp_path, 0xA)
+    history.add_present()
+    assert (tmp_path / "runs").read_bytes() == b"1f\n7\na\n"
+    assert history.leads_to(0x40001F, ContentName(0x800007, 0xC00007))
+
+
+async def test_an_open_file_is_committed_after_the_replicas_have_lost_a_commit(site):
+    (obj,) = await site.files(1)
+    rows = site.core.state.rows[obj]
+    before = list(rows.scan(b"", None))
+    async with site.mounted() as m:
+        handle = await m.open(obj)
+        for end in range(3):
+            await m.write(handle, len(OLD) + end, b"!")
+            for row in before if end == 2 else ():
+                rows.put(*row)
+            await m.io.commit(handle.file)
+        await m.io.release(handle)
+        assert [await m.get(obj), (await told(m, obj)).size] == [OLD + b"!!!", len(OLD) + 3]
+
+
+async def test_a_removal_does_not_make_an_outdated_file_readable(site):
+    (obj,) = await site.files(1)
+    site.copy()
+    async with site.mounted() as m:
+        await m.put(obj, b"9", 8)
+    async with site.mounted("backup") as m:
+        m.files.hold(obj, await told(m, obj))
+        with pytest.raises(StatusError, match="NFS3ERR_IO"):
+            await m.get(obj)
+        m.files.forget_all()
+
+
 async def test_a_copy_stays_outdated_through_a_handover(site):
     (obj,) = await site.files(1)
     site.copy()
@@ -246,24 +300,31 @@ async def test_a_full_disk_refuses_a_commit_but_not_the_emptying_of_a_file(site,
         assert await m.get(obj) == b"new"
 
 
-@pytest.mark.parametrize("explains", ["a power cut", "a later mark", "an fsync", "an earlier mark"])
+CAUSES = ["a power cut", "a later mark", "an fsync", "an earlier mark", "a restored file", "a restored data/"]
+
+
+@pytest.mark.parametrize("explains", CAUSES)
 async def test_only_a_power_cut_excuses_an_older_version(site, monkeypatch, explains):
     (obj,) = await site.files(1)
+    live = site.top / "live"
     async with site.mounted() as m:
-        path = content_file(site.top / "live", obj)
+        path = content_file(live, obj)
         await m.write(handle := await m.open(obj), 8, b"9")
         await m.io.commit(handle.file, durable=explains == "an fsync")
         await m.io.release(handle)
-        before = (await m.service.setattr(ALICE, obj, sattr3(mode=0o4755, mtime=5))).obj_wcc.after
         if explains == "an earlier mark":
             await m.store.syncing.checkpoint()
-        note, mark = (site.top / "live/power.json").read_bytes(), m.store.cuts.mark
-    (site.top / "live/power.json").write_text(
-        json.dumps(json.loads(note) | {"inode": (site.top / "live/power.json").stat().st_ino})
-    )
-    content_file(site.top / "live", obj).rename(path).write_bytes(OLD)
+        note, mark = json.loads((live / "power.json").read_bytes()), m.store.cuts.mark
+    (live / "power.json").write_text(json.dumps(note | {"inode": (live / "power.json").stat().st_ino}))
+    content_file(live, obj).rename(path).write_bytes(OLD)
+    if explains == "a restored data/":
+        shutil.copytree((live / "data").rename(live / "old"), live / "data")
+    before = (await m.service.setattr(ALICE, obj, sattr3(mode=0o4755, mtime=5))).obj_wcc.after
+    await trio.sleep(0.03)
+    if explains == "a restored file":
+        path.write_bytes(OLD)
     monkeypatch.setattr(power_cuts, "boot_id", lambda: "another")
-    with closing(ContentStore(site.top / "live")) as store:
+    with closing(ContentStore(live)) as store:
         store.cuts.compare_mark(mark + (explains == "a later mark"))
         m = site.mount(store)
         if explains != "a power cut":

@@ -28,7 +28,7 @@ RECORD = (
     b'{"client": "client-1", "host": "far", "machine": "0a", "directory": "/c", "path": "clients/client-1/contents", '
     b'"may_hold_data": true, "sample": 7, "mark": 9}'
 )
-INDEX = b'{"000102030405060708090a0b0c0d0e0f": ["gone", 7]}'
+INDEX = b'{"000102030405060708090a0b0c0d0e0f": ["gone", 7, 8]}'
 
 
 @pytest.fixture
@@ -124,6 +124,26 @@ def test_the_folder_of_a_killed_mount_may_hold_data(site, lose):
     lose(site.folder)
     assert "--give-up" in notes_of_a_mount(site)
     assert len(lost(site.c)) == 1
+
+
+def test_fsck_lists_the_files_of_a_lost_folder(site):
+    write(site, "--client", "client-2")
+    shutil.rmtree(site.made.contents_directory("client-2"))
+    code, report = reported("fsck", site.c)
+    assert (code, [fault["path"] for fault in report["faults"]]) == (4, ["/f"])
+
+
+def test_a_backup_that_lacks_the_newest_files_ends_the_loss(site, tmp_path):
+    write(site, name="old")
+    backup = shutil.copytree(site.folder / "data", tmp_path / "backup")
+    with mounted(site.c, site.m):
+        (site.m / "old").unlink()
+        (site.m / "new").write_text("thesis")
+    shutil.rmtree(site.folder / "data")
+    write(site, name="meanwhile")
+    assert len(lost(site.c)) == 1
+    shutil.copytree(backup, site.folder / "data", dirs_exist_ok=True)
+    assert not lost(site.c)
 
 
 def test_a_folder_that_is_deleted_under_its_mount_stays_lost(site):
@@ -244,13 +264,13 @@ def test_the_stored_form_and_the_word_of_another_host(site):
     expected = FolderRecord(**where, path="clients/client-1/contents", **state)
     assert store(RECORD, INDEX.replace(b'"gone"', b"null")) == (expected, {STORE: IndexEntry(None, 7)})
     assert not lost(site.c)
-    assert store(RECORD, INDEX) == (expected, {STORE: IndexEntry(Loss.GONE, 7)})
+    assert store(RECORD, INDEX) == (expected, {STORE: IndexEntry(Loss.GONE, 7, 8)})
     give_up(*lost(site.c))
     assert not lost(site.c)
 
     for old, new in ((b"9", b"-9"), (b"true", b"1"), (b'"/c"', b'"/\\u0000"'), (b'"far"', b'"\\ud800"'), (b"{", b"[")):
         assert store(RECORD.replace(old, new), INDEX)[0] is None
-    for index in (b"[]", b"\xff", b'{"00": [null, 1]}', INDEX.replace(b"gone", b"?"), INDEX.replace(b", 7", b"")):
+    for index in (b"[]", b"\xff", b'{"00": [null, 1, 1]}', INDEX.replace(b"gone", b"?"), INDEX.replace(b", 7", b"")):
         assert store(RECORD, index)[1] == {}
 
 

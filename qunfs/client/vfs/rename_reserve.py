@@ -1,0 +1,55 @@
+"""Disk space that a mount keeps back, because each commit renames a content file, which may grow its directory."""
+
+import os
+import tempfile
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, TypeVar
+
+from qunfs.client.vfs.background_free import NO_ROOM
+
+T = TypeVar("T")
+
+_PIECES: Final = 8
+_PIECE_BYTES: Final = 32 * 1024
+"""Enough to split a directory's block.  Each piece is a file, because btrfs frees no part of an extent."""
+
+
+class RenameReserve:
+    """A few nameless files in a contents folder.  Without them, a file on a full disk could not even be shortened."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._pieces: list[int] = []
+        self._is_used = False
+
+    def fill(self) -> None:
+        """Take the space, as far as the disk has any."""
+        with suppress(OSError):
+            while len(self._pieces) < _PIECES:
+                with tempfile.TemporaryFile(dir=self._folder) as piece:
+                    os.posix_fallocate(piece.fileno(), 0, _PIECE_BYTES)
+                    self._pieces.append(os.dup(piece.fileno()))
+            self._is_used = False
+
+    def with_room(self, job: Callable[[], T]) -> T:
+        """Run a job.  If the disk is full, give up a piece and try once more."""
+        if self._is_used:
+            self.fill()
+        try:
+            return job()
+        except OSError as error:
+            if error.errno not in NO_ROOM or not self._pieces:
+                raise
+        piece, self._is_used = self._pieces.pop(), True
+        try:
+            os.ftruncate(piece, 0)
+            os.fsync(piece)  # A journal frees the blocks only when it is committed.
+        finally:
+            os.close(piece)
+        return job()
+
+    def close(self) -> None:
+        while self._pieces:
+            os.close(self._pieces.pop())
