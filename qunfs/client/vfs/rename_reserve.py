@@ -12,8 +12,8 @@ from qunfs.client.vfs.background_free import NO_ROOM
 T = TypeVar("T")
 
 _PIECES: Final = 8
-_PIECE_BYTES: Final = 32 * 1024
-"""Enough to split a directory's block.  Each piece is a file, because btrfs frees no part of an extent."""
+_PIECE_BYTES: Final = 64 * 1024
+"""XFS wants some 300 KiB for a rename.  Each piece is a file, because btrfs frees no part of an extent."""
 
 
 class RenameReserve:
@@ -34,21 +34,24 @@ class RenameReserve:
             self._is_used = False
 
     def with_room(self, job: Callable[[], T]) -> T:
-        """Run a job.  If the disk is full, give up a piece and try once more."""
+        """Run a job.  While the disk is too full for it, give up one piece after another."""
         if self._is_used:
             self.fill()
-        try:
-            return job()
-        except OSError as error:
-            if error.errno not in NO_ROOM or not self._pieces:
-                raise
+        while True:
+            try:
+                return job()
+            except OSError as error:
+                if error.errno not in NO_ROOM or not self._pieces:
+                    raise
+            self._give_up_piece()
+
+    def _give_up_piece(self) -> None:
         piece, self._is_used = self._pieces.pop(), True
         try:
             os.ftruncate(piece, 0)
             os.fsync(piece)  # A journal frees the blocks only when it is committed.
         finally:
             os.close(piece)
-        return job()
 
     def close(self) -> None:
         while self._pieces:
