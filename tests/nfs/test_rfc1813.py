@@ -30,6 +30,7 @@ ARGUMENTS = {
     "pathconf": "object",
 }
 OURS = {
+    "setattr": ["version"],
     "remove": ["hint"],
     "rmdir": ["hint"],
     "rename": ["flags", "hint", "to_hint", "before_naming"],

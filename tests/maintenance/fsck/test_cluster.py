@@ -164,8 +164,8 @@ def test_faults_are_found_and_repaired(six: Cluster) -> None:
         assert (at / "lost+found" / f"#{ids['lost']:016x}").read_text() == "lost"
         assert sorted(os.listdir(at / "d")) == ["kept", "linked"]
         assert (at / "d" / "linked").stat().st_nlink == 1
-    aside = _contents(six, ids["nothing"])
-    assert (six.contents_directory("client-1") / "lost+found" / aside.name).read_text() == "nothing"
+    (aside,) = six.contents_directory("client-1").glob(f"lost+found/{ids['nothing']:016x}*")
+    assert aside.read_text() == "nothing"
 
 
 def test_beside_a_directory_that_cannot_be_read_nothing_gets_another_name(six: Cluster) -> None:

@@ -11,6 +11,7 @@ from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.upkeep import local_garbage
 from qunfs.objects.ids import ROOT
 from tests.support.clusters import running
+from tests.support.content_files import content_file
 from tests.support.programs import done, eventually
 from tests.support.upkeep_cluster import UpkeepCluster, User
 
@@ -32,7 +33,10 @@ def test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file(
         for later_s, deleted in ((10**7, 0), (0, 0), (50, 0), (110, 1), (999, 0)):
             monkeypatch.setattr(local_garbage.time, "time", lambda later_s=later_s: now() + later_s)
             assert await local_garbage.collect(user.survey.core, tmp_path, 100) == deleted
-        assert [name for name, obj in ids.items() if store.has(obj)] == [b"kept", b"never created"]
+        assert [name for name, obj in ids.items() if content_file(tmp_path, obj).exists()] == [
+            b"kept",
+            b"never created",
+        ]
 
     try:
         house.do(story)

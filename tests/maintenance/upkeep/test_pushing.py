@@ -133,9 +133,8 @@ def test_outdated_contents_are_not_pushed(house: UpkeepCluster, tmp_path: Path) 
         with closing(ContentStore(tmp_path / "live")) as store:
             store.cuts.note(None, 0)
         shutil.copytree(tmp_path / "live", tmp_path / "copy")
-        await trio.sleep(0.05)  # Changes are dated by the kernel's coarse clock.
         new = sattr3(size=3, wrote=True, store=store.identity)
-        await user.service.setattr(SUPERUSER, (await user.attributes(b"file")).fileid, new)
+        await user.service.setattr(SUPERUSER, (await user.attributes(b"file")).fileid, new, version=1 << 22)
 
     house.do(before)
     done = house.json("contents push", "--contents", tmp_path / "copy", code=4)
