@@ -129,7 +129,7 @@ class SizeLowerer:
     async def lower(self, file: OpenFile) -> None:
         """Wait until the kernel's size is not too large, unless no touch is possible.  Reads then fail.
 
-        The kernel must hold neither the inode's lock nor a page's for the caller.
+        The kernel must hold no lock of the inode, of its pages or of the mount's root for the caller.
         """
         while file.handles and self.exceeds(file):
             lowering = self._start(file)

@@ -440,7 +440,8 @@ class QunfsOperations(Handlers):
             raise pyfuse3.FUSEError(errno.ESTALE)  # Let the kernel apply the sysctl fs.protected_regular.
         dentry = self._dentries.bind(*name, found.fileid, asked)
         dentry.seen, dentry.seen_at = found, self._inodes.now()
-        opened = await self.open(found.fileid, flags & ~os.O_TRUNC, ctx)
+        # Unlike an OPEN, this must not wait for a touch, because the kernel holds the directory's lock.
+        opened = self._register(await self._open(found.fileid, flags & ~os.O_TRUNC, ctx), ctx.pid, flags & ~os.O_TRUNC)
         file = self._handles[opened.fh].file
         try:
             if flags & os.O_TRUNC:
@@ -451,8 +452,19 @@ class QunfsOperations(Handlers):
         return opened, self._attributes.entry(file.known, asked)
 
     @handler
-    @checked(to_open)
     async def open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> pyfuse3.FileInfo:
+        handle = await self._open(inode, flags, ctx)
+        self._kernel.bounds.returned(inode, ctx.pid)
+        if flags & os.O_ACCMODE != os.O_WRONLY and self._pages.sizes.exceeds(handle.file):
+            try:
+                await self._pages.sizes.lower(handle.file)
+            except BaseException:
+                self._layer.abandon(handle)
+                raise
+        return self._register(handle, ctx.pid, flags)
+
+    @checked(to_open)
+    async def _open(self, inode: int, flags: int, ctx: pyfuse3.RequestContext) -> Handle:
         credentials = self._credentials.of(ctx)
         handle = await self._opener.open(inode, flags, credentials, caller_of(ctx, credentials), ctx.pid)
         try:
@@ -461,13 +473,10 @@ class QunfsOperations(Handlers):
             needs_size = flags & (os.O_ACCMODE | os.O_APPEND | os.O_DIRECT) != os.O_WRONLY
             if needs_size or (self._kernel.lags(handle.file) and purpose_of(ctx.pid) is SyscallKind.UNKNOWN):
                 await self._pages.raise_size(handle.file)
-            self._kernel.bounds.returned(inode, ctx.pid)
-            if flags & os.O_ACCMODE != os.O_WRONLY and self._pages.sizes.exceeds(handle.file):
-                await self._pages.sizes.lower(handle.file)
         except BaseException:
             self._layer.abandon(handle)
             raise
-        return self._register(handle, ctx.pid, flags)
+        return handle
 
     def _register(self, handle: Handle, thread: int, flags: int, *, is_new: bool = False) -> pyfuse3.FileInfo:
         """Assign a FUSE file handle number to a new handle, and choose how the kernel caches the file.

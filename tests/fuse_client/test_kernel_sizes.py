@@ -3,18 +3,25 @@
 import errno
 import math
 import os
-from contextlib import asynccontextmanager, suppress
+import random
+from contextlib import asynccontextmanager, closing, suppress
+from types import SimpleNamespace
 
 import pyfuse3
 import pytest
 import trio
 
+from qunfs.client.vfs.content_store import ContentStore
 from qunfs.fuse_client.binding.attributes import entry_attributes
 from qunfs.fuse_client.binding.notifications import Notifications, to_kernel
 from qunfs.fuse_client.binding.touches import Look, touches
+from qunfs.fuse_client.operations import QunfsOperations
 from qunfs.fuse_client.page_cache import PageCacheIO
-from qunfs.nfs.types import sattr3
-from tests.support.file_layers import ALICE, blocks, mount
+from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import createmode3, sattr3
+from qunfs.objects.ids import ROOT
+from tests.support.file_layers import ALICE, SUPERUSER, blocks, mount
+from tests.support.served_namespace import new_core
 
 pytestmark = [pytest.mark.full, pytest.mark.usefixtures("autojump_clock")]
 
@@ -158,3 +165,16 @@ async def test_a_larger_size_on_its_way_to_the_kernel_outlasts_a_touch(kernel, m
     assert await kernel.fails()
     arrives.set()
     assert (await kernel.read(), kernel.size) == (OLD[:3], 3)
+
+
+async def test_a_create_that_finds_an_emptied_file_waits_for_no_touch(tmp_path, monkeypatch):
+    """The touch would wait for the directory's lock, which the kernel holds during the CREATE."""
+    service, user = MetadataService(new_core(), 6, random.getrandbits), SimpleNamespace(uid=0, gid=0, umask=0, pid=1)
+    with closing(ContentStore(tmp_path)) as store:
+        operations = QunfsOperations(service, store)
+        obj = (await service.create(SUPERUSER, ROOT, b"f", createmode3.GUARDED, sattr3(mode=0o666))).obj
+        operations._kernel.bounds.may_rise(obj, 1000)
+        monkeypatch.setattr(operations._pages.sizes, "lower", lambda _: pytest.fail("it waits"))
+        opened, entry = await operations.create(ROOT, b"f", 0o666, os.O_RDWR, user)
+        assert (entry.st_ino, entry.st_size) == (obj, 0)
+        await operations.release(opened.fh)
