@@ -209,7 +209,7 @@ def test_a_write_error_that_another_program_has_seen_still_fails_the_sync(site, 
         disk.sync()
         fill(pool / "full")
         for number in range(files):
-            append(here / str(number), SYNCED)
+            append(here / str(number), SYNCED[:30_000])
         assert subprocess.run(["sync", "-f", disk.path], check=False).returncode != 0
         # This takes each file's error too.
         subprocess.run(["sh", "-c", "sync data/*/*"], cwd=mount.contents, check=False)

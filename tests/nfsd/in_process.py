@@ -59,13 +59,13 @@ class Disk:
             path.chmod(0o600)
 
     def descriptors(self):
-        """How many are open on contents."""
+        """How many content files are open."""
         targets = []
         for link in Path("/proc/self/fd").iterdir():
             with contextlib.suppress(FileNotFoundError):
                 targets.append(link.readlink())
         inside = [target for target in targets if target.is_relative_to(self._folder)]
-        return sum(target.name != "store" and target.parent != self._folder for target in inside)
+        return len({target for target in inside if target.name != "store" and target.parent != self._folder})
 
 
 class Server:

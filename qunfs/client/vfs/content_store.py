@@ -142,7 +142,8 @@ class ContentStore:
 
     def is_outdated(self, told: fattr3, contents: os.stat_result) -> bool:
         """Return whether a file has been changed through another copy of the folder, or through a later state of it."""
-        name = self.index.name(told.fileid)
+        aside = self._aside.get(told.fileid)
+        name = (aside and ContentName.parse(Path(aside).suffix)) or self.index.name(told.fileid)
         if not self.includes(name, told.generation):
             cuts = self.cuts.excusing(told.generation, contents)
             # A file that has missed a rename has missed all later changes too, unless somebody has put it there since.
@@ -252,8 +253,8 @@ class ContentStore:
         """Move a removed object's content file to ``spare/`` until it is discarded or detached, or the next start."""
         self.syncing.removed(obj)
         if obj not in self._aside:
-            aside = f"{self._spare}/removed-{next(self._numbers)}"
             with contextlib.suppress(OSError):  # The file does not exist, or else stays in data/.
+                aside = f"{self._spare}/removed-{next(self._numbers)}{self.index.name(obj).suffix}"
                 os.rename(self._path(obj), aside)
                 self._aside[obj] = aside
                 self.index.forget(obj)

@@ -110,7 +110,11 @@ class SyncTracker:
                 raise
             self._sync_each(folders)
 
-        await self._run_sync_round([obj, *folders], work)
+        try:
+            await self._run_sync_round([obj, *folders], work)
+        except OSError:
+            self._release(obj)  # It would report the same error again.
+            raise
 
     async def sync_all(self, covers: Callable[[int], bool] = lambda _: True) -> None:
         """Sync the content files for which ``covers`` is true.  Add those that fail to :attr:`failed`."""

@@ -262,7 +262,7 @@ def test_the_stored_form_and_the_word_of_another_host(site):
     where = {"client": "client-1", "host": "far", "machine": "0a", "directory": "/c"}
     state = {"may_hold_data": True, "sample": 7, "mark": 9}
     expected = FolderRecord(**where, path="clients/client-1/contents", **state)
-    assert store(RECORD, INDEX.replace(b'"gone"', b"null")) == (expected, {STORE: IndexEntry(None, 7)})
+    assert store(RECORD, INDEX.replace(b'"gone"', b"null")) == (expected, {STORE: IndexEntry(None, 7, 8)})
     assert not lost(site.c)
     assert store(RECORD, INDEX) == (expected, {STORE: IndexEntry(Loss.GONE, 7, 8)})
     give_up(*lost(site.c))
