@@ -135,17 +135,19 @@ def test_new_files_have_their_own_bytes_or_fewer_and_none_of_removed_ones(site, 
         mount.umount()
 
 
-def test_a_disk_that_is_set_back_to_a_snapshot_has_had_no_power_cut(site, tmp_path):
+def test_a_disk_that_is_set_back_to_a_snapshot_gives_no_old_bytes(site, tmp_path):
     with mounted(site, tmp_path, "") as (disk, mount):
         here = mount.delegated()
         for name in ("changed", "kept"):
             save(here / name, b"balance 100")
+        (here / "unsynced").write_bytes(b"new")
         with disk.cut():
             (here / "changed").write_bytes(b"balance 999")
             mount.umount()
         said("fsck", site.cluster.directory, "--contents", mount.contents, code=4)
         mount.start()
         assert (here / "kept").read_bytes() == b"balance 100"
+        assert (here / "unsynced").read_bytes() in (b"", b"new")
         with pytest.raises(OSError, check=lambda error: error.errno == errno.EIO):
             (here / "changed").read_bytes()
         mount.umount()

@@ -148,7 +148,9 @@ class ContentStore:
             cuts = self.cuts.excusing(told.generation, contents)
             # A file that has missed a rename has missed all later changes too, unless somebody has put it there since.
             is_untouched = contents.st_ctime_ns <= told.ctime + _TIMESTAMP_SLACK_NS
-            return not any(is_untouched or span.is_unsynced(name.version) for span in cuts)
+            cuts = [span for span in cuts if is_untouched or span.is_unsynced(name.version)]
+            # A disk that loses its last writes after an unmount may be a snapshot.  That may only shorten files.
+            return not any(contents.st_size < told.size or not span.was_unmounted for span in cuts)
         listed = None if name.version else self._outdated.get(told.fileid)
         return listed is not None and told.ctime > listed[0] and contents.st_mtime_ns <= listed[1]
 

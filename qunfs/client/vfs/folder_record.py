@@ -63,7 +63,7 @@ async def record_of(core: QuClient, store: bytes) -> FolderRecord | None:
 async def compare_mark(core: QuClient, store: ContentStore) -> None:
     """Let a tool that opens a folder tell a power cut from a snapshot of the disk, as a mount does."""
     if store.cuts.is_new and (record := await record_of(core, store.identity)):
-        store.cuts.compare_mark(record.mark)
+        store.cuts.compare_mark(record.mark, record.is_unmounted)
 
 
 @asynccontextmanager
@@ -94,7 +94,7 @@ class FolderRecorder:
         self._store = store
         self._tasks = tasks
         self._mark = 0
-        """The mark in the record before this start."""
+        """The mark for the record."""
         self._sample = 0
         self._path = store.folder.absolute()
         # A mount keeps writing local contents if the cluster begins to replicate them.
@@ -135,7 +135,7 @@ class FolderRecorder:
         client, own = registers.principal, self._store.identity
         if previous := await read_record(registers, own):
             self._sample, self._mark = previous.sample, previous.mark
-            self._store.cuts.compare_mark(previous.mark)
+            self._store.cuts.compare_mark(previous.mark, previous.is_unmounted)
         index = await read_index(registers, client.name)
         known = [self._corrected(one, index) for one in await lost_folders.known_folders(registers, client, index)]
         noted = {one.store: _entry_for(one, index[one.store]) for one in known}
@@ -170,18 +170,20 @@ class FolderRecorder:
     async def _write(self, registers: Registers, is_finished: bool) -> None:
         client, own = registers.principal.name, self._store.identity
         entry = (await read_index(registers, client)).get(own)
+        if not is_finished:
+            self._mark = max(self._mark, self._store.cuts.mark)
         is_intact = self._look_at_folder(registers, entry)
         # A kill leaves no time to say that the first file has been written.
         may_hold_data = self._sample != 0 or (self._adds_data and not is_finished)
         if not is_intact:  # A loss must stay known, unless it has been given up.
             may_hold_data = entry is not None
-        await write_record(registers, own, self._record(registers.cluster, may_hold_data))
+        await write_record(registers, own, self._record(registers.cluster, may_hold_data, is_finished))
         if entry is None and may_hold_data:
             await change_index(registers, client, {own: IndexEntry()})
         elif entry == IndexEntry() and not may_hold_data:
             await change_index(registers, client, {own: None})
 
-    def _record(self, cluster: Cluster, may_hold_data: bool) -> FolderRecord:
+    def _record(self, cluster: Cluster, may_hold_data: bool, is_finished: bool) -> FolderRecord:
         assert self._core is not None
         host, machine = lost_folders.this_host()
         return FolderRecord(
@@ -192,7 +194,8 @@ class FolderRecorder:
             path=str(_relative(self._path, cluster.directory)),
             may_hold_data=may_hold_data,
             sample=self._sample,
-            mark=max(self._mark, self._store.cuts.mark),
+            mark=self._mark,
+            is_unmounted=is_finished,
         )
 
     def _look_at_folder(self, registers: Registers, entry: IndexEntry | None) -> bool:

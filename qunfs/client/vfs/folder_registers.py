@@ -49,7 +49,8 @@ class FolderRecord:
     sample: int
     """The id of one object that had a content file in the folder, or 0."""
     mark: int
-    """The number up to which the folder's versions were synced: see power_cuts.py."""
+    """The number up to which the folder's versions were synced before its unmount: see power_cuts.py."""
+    is_unmounted: bool
 
 
 class Loss(StrEnum):

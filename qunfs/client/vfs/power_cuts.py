@@ -67,6 +67,8 @@ class PowerCutSpan(NamedTuple):
     run: int = 0
     """The run that lost power, or 0 if an earlier release recorded the span."""
     mark: int = 0
+    was_unmounted: int = False
+    """True if the run went on to a clean end, so that the disk has lost writes that it had accepted."""
 
     def is_unsynced(self, version: int) -> bool:
         """Return whether the run that lost power made a version after its last full sync."""
@@ -189,13 +191,15 @@ class PowerCuts:
             return self._path.with_name("data").stat().st_ino
         return 0
 
-    def compare_mark(self, recorded: int) -> None:
+    def compare_mark(self, recorded: int, was_unmounted: bool = False) -> None:
         """Take in the mark that the replicas have for this folder.  Call this before any file is used.
 
         A higher one shows that the folder was used after this state of it, so the disk has been set back to a snapshot.
         """
         if self.is_new and recorded > self.mark:
             self.spans.pop()
+        elif self.is_new and recorded == self.mark:
+            self.spans[-1] = self.spans[-1]._replace(was_unmounted=was_unmounted)
         self.run.pass_number(recorded)
 
     def note(self, since: int | None, mark: int) -> None:

@@ -45,7 +45,7 @@ class SyncTracker:
     def __init__(self, folder: Path, index: ContentIndex, cuts: PowerCuts) -> None:
         self._folder, self._index, self._cuts = folder, index, cuts
         self.publish: Callable[[], Awaitable[None]] | None = None
-        """The function that stores a new mark on the replicas.  The caller stores the last one."""
+        """The function that stores a new mark on the replicas.  The last one is not stored."""
         self._round = 0
         self._unsynced: dict[Part, int] = {}
         """Map from each unsynced file or directory to the number of syncs that had started before its last change."""

@@ -300,7 +300,15 @@ async def test_a_full_disk_refuses_a_commit_but_not_the_emptying_of_a_file(site,
         assert await m.get(obj) == b"new"
 
 
-CAUSES = ["a power cut", "a later mark", "an fsync", "an earlier mark", "a restored file", "a restored data/"]
+CAUSES = [
+    "a power cut",
+    "a later mark",
+    "an unmount",
+    "an fsync",
+    "an earlier mark",
+    "a restored file",
+    "a restored data/",
+]
 
 
 @pytest.mark.parametrize("explains", CAUSES)
@@ -325,7 +333,7 @@ async def test_only_a_power_cut_excuses_an_older_version(site, monkeypatch, expl
         path.write_bytes(OLD)
     monkeypatch.setattr(power_cuts, "boot_id", lambda: "another")
     with closing(ContentStore(live)) as store:
-        store.cuts.compare_mark(mark + (explains == "a later mark"))
+        store.cuts.compare_mark(mark + (explains == "a later mark"), explains == "an unmount")
         m = site.mount(store)
         if explains != "a power cut":
             await refuses(m, obj)

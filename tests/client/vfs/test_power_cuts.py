@@ -271,7 +271,7 @@ def test_format_1_is_read(tmp_path):
     )
     note.write_text(text % note.stat().st_ino)
     cuts = PowerCuts(tmp_path)
-    assert (cuts.spans[0], cuts.spans[1][0], cuts.is_new) == ((1, 3, 2, 0, 0), 7, True)
+    assert (cuts.spans[0], cuts.spans[1][0], cuts.is_new) == ((1, 3, 2, 0, 0, False), 7, True)
     cuts.note(None, 0)
     assert json.loads(note.read_text()).keys() == json.loads(text % 0).keys() | {"data", "run", "mark", "runs"}
     assert PowerCuts(tmp_path).spans == cuts.spans

@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.full, needs_fuse]
 STORE = bytes(range(16))
 RECORD = (
     b'{"client": "client-1", "host": "far", "machine": "0a", "directory": "/c", "path": "clients/client-1/contents", '
-    b'"may_hold_data": true, "sample": 7, "mark": 9}'
+    b'"may_hold_data": true, "sample": 7, "mark": 9, "is_unmounted": false}'
 )
 INDEX = b'{"000102030405060708090a0b0c0d0e0f": ["gone", 7, 8]}'
 
@@ -208,7 +208,7 @@ def test_an_nfs_server_records_its_folder(site):
         file = call("create", call("mnt", b"/").handle, b"f", (GUARDED, {"mode": 0o666})).handle
         call("write", file, 0, 3, FILE_SYNC, b"old")
     store = lost_folders.store_id_of(site.folder)
-    assert in_registers(site.made, lambda registers: folder_registers.read_record(registers, store)).mark == 2
+    assert in_registers(site.made, lambda registers: folder_registers.read_record(registers, store)).is_unmounted
     shutil.rmtree(site.folder)
     assert len(lost(site.c)) == 1
 
@@ -260,7 +260,7 @@ def test_the_stored_form_and_the_word_of_another_host(site):
         return in_registers(site.made, work)
 
     where = {"client": "client-1", "host": "far", "machine": "0a", "directory": "/c"}
-    state = {"may_hold_data": True, "sample": 7, "mark": 9}
+    state = {"may_hold_data": True, "sample": 7, "mark": 9, "is_unmounted": False}
     expected = FolderRecord(**where, path="clients/client-1/contents", **state)
     assert store(RECORD, INDEX.replace(b'"gone"', b"null")) == (expected, {STORE: IndexEntry(None, 7, 8)})
     assert not lost(site.c)
