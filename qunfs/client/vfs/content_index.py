@@ -27,7 +27,7 @@ class ContentIndex:
     def __init__(self, data: str) -> None:
         self._data = data
         self._listings: dict[int, dict[int, str]] = {}
-        """For each directory that has been listed, the map from an object to the suffix of its content file."""
+        """Cached directory listings.  Each maps an object id to the suffix of its content file."""
         self._others: dict[int, list[str]] = {}
         """The suffixes of an object's further content files, which a backup leaves if it is unpacked over a folder."""
         self._renaming = threading.Lock()

@@ -35,7 +35,7 @@ _NUMBER_END: Final = 1 << 63
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FolderRecord:
-    """What the last mount or NFS server that used a contents folder has said about it."""
+    """The location and state of a contents folder, as written by its last mount or NFS server."""
 
     client: str
     host: str

@@ -195,9 +195,10 @@ async def test_a_commit_whose_reply_was_lost_does_not_refuse_the_next(site, monk
     async with site.mounted() as m:
         setattr_, handle = m.service.setattr, await m.open(obj)
         await m.write(handle, 8, b"9")
-        with monkeypatch.context() as patch, pytest.raises(OSError, match="no reply"):  # noqa: PT012
+        with monkeypatch.context() as patch:
             patch.setattr(m.service, "setattr", without_reply)
-            await m.io.commit(handle.file)
+            with pytest.raises(OSError, match="no reply"):
+                await m.io.commit(handle.file)
         await m.write(handle, len(OLD), b"!")
         await m.io.release(handle)
         assert [await m.get(obj), (await told(m, obj)).size] == [b"balance 900!", len(OLD) + 1]
