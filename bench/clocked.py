@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any, Final
 
+from qunfs.base.own_code import module_words, python_command
 from qunfs.bench.clocks import (
     CLIENT_CORE,
     DELAY_S,
@@ -342,8 +343,8 @@ def main(path: str, module: str, *arguments: str) -> None:
 
     class Popen(subprocess.Popen[bytes]):
         def __init__(self, command: Any, *more: Any, **options: Any) -> None:
-            if list(command[:2]) == [sys.executable, "-m"]:
-                command = [*command[:2], *clocks.wrapping(command[2]).split(), *command[3:]]
+            if words := module_words(command):
+                command = python_command(*clocks.wrapping(words[0]).split(), *words[1:])
             super().__init__(command, *more, **options)
 
     vars(handshake)["Connection"], vars(subprocess)["Popen"] = connection, Popen

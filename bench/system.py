@@ -20,6 +20,7 @@ from types import FrameType
 from typing import Any, Final, NoReturn
 
 from qunfs import cluster
+from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.bench.clocks import REAL_TIME, Clocks
 from qunfs.client.vfs.folder_record import TEMPORARY
 from qunfs.cluster import Cluster
@@ -28,7 +29,7 @@ from qunfs.host import mounts, processes
 from qunfs.host.fuse_checks import require_fuse
 from qunfs.protocol.model.errors import LocalError
 
-QUNFS: Final = (sys.executable, "-m", "qunfs.cli.main")
+QUNFS: Final = tuple(python_command("qunfs.cli.main"))
 INTERRUPTIONS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 STOP_SECONDS_MAX: Final = 10.0
 MOUNT_END_SECONDS_MAX: Final = 5.0
@@ -268,7 +269,14 @@ def run_command(system: System, name: str, *words: str) -> None:
     module = system.clocks.wrapping(QUNFS[-1]) if name == "mount" else QUNFS[-1]
     command = [*QUNFS[:-1], *module.split(), name, str(system.cluster.directory), *words]
     process = subprocess.run(
-        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, start_new_session=True, cwd="/"
+        command,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
+        start_new_session=True,
+        cwd="/",
+        env=daemon_environment(),
     )
     if process.returncode != 0:
         error_lines = process.stderr.strip().splitlines() or [f"{name} ended with {process.returncode}"]

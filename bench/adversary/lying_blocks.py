@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.own_code import python_command
 from qunfs.cluster import Client, Cluster, load
 from qunfs.host import processes
 from qunfs.net.blocks.messages import GET, PUT, Request, SpaceNotice, Status
@@ -104,7 +105,7 @@ def lying(cluster: Cluster, server: int, kind: str) -> Iterator[int]:
     """Run a lying block server in place of the honest one for the ``with`` block, and yield its process id."""
     arguments = [str(cluster.directory), "--server", str(server), "--kind", kind]
     env = {**os.environ, processes.SERVER_SET: str(cluster.server_set)}
-    with subprocess.Popen([sys.executable, "-m", __name__, *arguments], stdin=subprocess.DEVNULL, env=env) as child:
+    with subprocess.Popen(python_command(__name__, *arguments), stdin=subprocess.DEVNULL, env=env) as child:
         try:
             end = time.monotonic() + processes.START_SECONDS_MAX
             while (pid := block_pid(cluster, server)) != child.pid:

@@ -5,7 +5,6 @@ import json
 import os
 import selectors
 import subprocess
-import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -13,6 +12,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
+from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.bench.harness.closed_loop import STUCK_S, ClientRunReport, Schedule
 from qunfs.bench.harness.latencies import unpacked
 from qunfs.host.processes import tail_of
@@ -34,13 +34,13 @@ class _ClientProcess:
         self.log = log
         with log.open("ab") as errors:
             self.process = subprocess.Popen(
-                [sys.executable, "-m", *module.split(), str(log.parent)],
+                python_command(*module.split(), str(log.parent)),
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=errors,
                 start_new_session=True,
                 cwd="/",
-                env={**os.environ, **environment},
+                env={**daemon_environment(), **environment},
             )
         self._unread = b""
         self.done = 0

@@ -2,11 +2,11 @@
 
 import contextlib
 import subprocess
-import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.bench.harness import passthrough
 from qunfs.bench.harness.checked_runs import checked_run
 from qunfs.bench.harness.runs import ResourceSample
@@ -84,9 +84,15 @@ def passed_through(
     source: Path, mountpoint: Path, timeout_s: float, module: str = "qunfs.bench.harness.passthrough"
 ) -> Iterator[int]:
     """Mount ``source`` through the pyfuse3 passthrough for the ``with`` block, and yield the process's PID."""
-    command = [sys.executable, "-m", module, str(source), str(mountpoint), "--timeout", str(timeout_s)]
+    command = python_command(module, str(source), str(mountpoint), "--timeout", str(timeout_s))
     child = subprocess.Popen(
-        command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, start_new_session=True, text=True, cwd="/"
+        command,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        start_new_session=True,
+        text=True,
+        cwd="/",
+        env=daemon_environment(),
     )
     assert child.stdout is not None
     try:

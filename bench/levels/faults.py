@@ -2,7 +2,6 @@
 
 import contextlib
 import signal
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -11,6 +10,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from qunfs.base.own_code import python_command
 from qunfs.base.paths import open_log
 from qunfs.bench.harness.replicas import ReplicaMonitor, observed
 from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, Figures, significant
@@ -201,7 +201,7 @@ class FaultInjector:
             arguments = [str(cluster.directory), "--server", str(server), "--kind", BLOCK_LIAR, *trigger]
             module = self.system.as_server("qunfs.bench.adversary.lying_blocks").split()
             with open_log(processes.server_log(cluster, server)) as log:
-                processes.detached([sys.executable, "-m", *module, *arguments], log)
+                processes.detached(python_command(*module, *arguments), log)
 
     def _signal(self, servers: Sequence[int], number: signal.Signals) -> list[int]:
         """Signal the given replicas and their block servers, and return the PIDs of those that were running."""

@@ -5,7 +5,6 @@ import logging
 import os
 import shlex
 import signal
-import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -15,6 +14,7 @@ from qunfs.admin.empty_start import require_may_start_empty
 from qunfs.admin.health.replicas import has_data
 from qunfs.admin.metrics import address
 from qunfs.base.formatting import named
+from qunfs.base.own_code import python_command
 from qunfs.base.paths import give_to_owner, is_root_visiting, open_log
 from qunfs.cluster import Cluster
 from qunfs.host import disks, processes, systemd_units
@@ -167,9 +167,7 @@ def _spawn_upkeep(cluster: Cluster, client: str, metrics: str) -> None:
             give_to_owner(_upkeep_pid_file(cluster))
         os.pwrite(file.fileno(), b"\n" * 8, 0)  # Detect a full disk now, before spawning a process whose pid is lost.
         with open_log(processes.log_directory(cluster) / "upkeep.log") as log:
-            pid = processes.detached(
-                [sys.executable, "-m", _UPKEEP, str(cluster.directory), client, metrics], log, file
-            )
+            pid = processes.detached(python_command(_UPKEEP, str(cluster.directory), client, metrics), log, file)
         os.pwrite(file.fileno(), str(pid).encode(), 0)
 
 

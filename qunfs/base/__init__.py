@@ -7,5 +7,6 @@
 * ``_steps.py``: remedies as data.  ``_causes.py``: the phrases of messages that serve as codes.
 * ``garbage_collection.py``: tuning of Python's cyclic garbage collector.  ``malloc_tuning.py``: the same for malloc.
 * ``bounded_dict.py``: size-limited dictionaries.
+* ``own_code.py``: the command line and environment of child processes.
 * ``release.py``: the version of qunfs.
 """

@@ -4,12 +4,12 @@ import contextlib
 import os
 import signal
 import subprocess
-import sys
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.base.paths import open_log
 from qunfs.cli.options import ClientName, ClusterDirectory, ContentsFolder, Wait
 from qunfs.cli.output import ProgressLine, note_typed, say
@@ -106,7 +106,7 @@ def start(request: "MountRequest", *, keeps_group: bool = False, table_option: s
     ``table_option`` is the mount option to record in mount(8)'s own table.
     """
     read_end, write_end = os.pipe()
-    command = [sys.executable, "-m", "qunfs.cli.main", *request.arguments(), "--report-to", str(write_end)]
+    command = python_command("qunfs.cli.main", *request.arguments(), "--report-to", str(write_end))
     with open_log(request.log) as log, open(read_end, errors=ANY_PATH) as reports:
         logged = log.tell()
         child = subprocess.Popen(
@@ -117,6 +117,7 @@ def start(request: "MountRequest", *, keeps_group: bool = False, table_option: s
             pass_fds=[write_end],
             start_new_session=not keeps_group,
             cwd="/",
+            env=daemon_environment(),
         )
         os.close(write_end)
         try:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from qunfs.base.own_code import is_installed_below
 from qunfs.base.paths import absolute
 from qunfs.cluster import Cluster, load
 from qunfs.daemons.mount_options import as_words, parse_options, typed_options
@@ -76,6 +77,8 @@ def prepare(
     _require_directory(mountpoint)
     if processes.followed(cluster.directory).is_relative_to(mountpoint):
         raise LocalError(f"{mountpoint}: the cluster's directory would be covered by the mount; choose another place")
+    if is_installed_below(mountpoint):  # Its processes would import their code from the mount.
+        raise LocalError(f"{mountpoint}: the installation of qunfs would be covered by the mount; choose another place")
     require_device()
     where = cluster.contents_directory(name) if contents is None else absolute(contents)
     given = parse_options(options)

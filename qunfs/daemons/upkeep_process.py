@@ -18,6 +18,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.own_code import python_command
 from qunfs.cluster import FILE_NAME, Cluster, load
 from qunfs.cluster.file import ProgramTooOld, has_changed, stamp_of
 from qunfs.host import directory_tracking, processes
@@ -94,7 +95,7 @@ class _ScheduledJob:
         """Start a child process that runs the job if it is due.  Return whether the child reported the job's state."""
         try:
             words = [str(directory_tracking.now(self._run_directory).parent), self._client, self.name, str(os.getpid())]
-            command = [sys.executable, "-m", "qunfs.daemons.upkeep_run", *words]
+            command = python_command("qunfs.daemons.upkeep_run", *words)
             child = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, check=False)
         except OSError as error:
             log.error("%s cannot be started: %s", self.name, error)

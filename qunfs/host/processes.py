@@ -12,13 +12,13 @@ import re
 import resource
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
+from qunfs.base.own_code import daemon_environment, module_words, python_command
 from qunfs.base.paths import absolute, make_folder, open_log, read_small, replacing, write_draft
 from qunfs.base.system_errors import process_remedy
 from qunfs.host import directory_tracking
@@ -157,7 +157,7 @@ def detached(
     variables: Mapping[str, str] | None = None,
 ) -> int:
     """Start a program in a new session, and return its pid."""
-    env = {**os.environ, **(variables or {})}
+    env = {**daemon_environment(), **(variables or {})}
     child = subprocess.Popen(command, stdin=stdin, stdout=log, stderr=log, start_new_session=True, cwd="/", env=env)
     _children[child.pid] = child
     while child.poll() is None and not arguments_of(child.pid):
@@ -255,7 +255,7 @@ def start(cluster: "Cluster", server: int, arguments: Sequence[str] = (), module
     ``module`` is the Python module to run, followed by a first argument if it needs one.  ``arguments`` go last.
     """
     log = server_log(cluster, server)
-    command = [sys.executable, "-m", *module.split(), str(cluster.directory), "--server", str(server), *arguments]
+    command = python_command(*module.split(), str(cluster.directory), "--server", str(server), *arguments)
     with _writing(cluster):
         output = open_log(log)
     with output:
@@ -313,9 +313,8 @@ def _ended(cluster: "Cluster", server: int, how: str, log_start: int) -> LocalEr
 
 def options_of(pid: int) -> list[str] | None:
     """Return the ``arguments`` that :func:`start` gave a replica, or None if something else has started it."""
-    words, called = arguments_of(pid), ["-m", *SERVE.split()]
-    match words[1 + len(called) :]:
-        case [_, "--server", _, *options] if words[1 : 1 + len(called)] == called:
+    match module_words(arguments_of(pid)):
+        case [module, command, _, "--server", _, *options] if [module, command] == SERVE.split():
             return options
     return None
 
@@ -467,9 +466,9 @@ def _remove_pid_file(cluster: "Cluster", server: int, pid: int) -> None:
 
 def _is_started_with(pid: int, module: str, arguments: Sequence[str]) -> bool:
     """Return whether a process's command line matches what :func:`start` builds from these arguments."""
-    words, last = arguments_of(pid), list(arguments)
-    called = ["-m", *module.split()]
-    return words[1 : 1 + len(called)] == called and words[len(words) - len(last) :] == last
+    words = module_words(arguments_of(pid))
+    called = module.split()
+    return words[: len(called)] == called and words[len(words) - len(arguments) :] == list(arguments)
 
 
 def _size(path: Path) -> int:

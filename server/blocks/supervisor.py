@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.base._causes import BLOCK_SERVER_STOPS
+from qunfs.base.own_code import python_command
 from qunfs.base.paths import read_small
 from qunfs.cluster import Cluster
 from qunfs.host import directory_tracking, disks, processes
@@ -33,7 +34,7 @@ class Supervisor:
     def __init__(self, cluster: Cluster, server: int, durability: str, line: socket.socket | None = None) -> None:
         """Start the block server.  ``line`` becomes its standard input, over which its metrics are requested."""
         self._server, self._input = server, line.fileno() if line else subprocess.DEVNULL
-        self._command, self._run_directory = [sys.executable, "-m", _MODULE], cluster.run_directory
+        self._command, self._run_directory = python_command(_MODULE), cluster.run_directory
         self._arguments = [cluster.label(server), durability, str(os.getpid()), *(["asked"] if line else [])]
         self._lock, self._stopping = threading.Lock(), threading.Event()
         self._child = self._start()

@@ -7,7 +7,6 @@ the old clients may remember it.  The correct clients warm up before the attack 
 import contextlib
 import select
 import subprocess
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
@@ -15,6 +14,7 @@ from typing import Final
 
 import trio
 
+from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.bench.adversary import adaptive_liars, attacks, malevolent
 from qunfs.bench.adversary.malevolent_client import may_be_attacked
 from qunfs.bench.harness.clients import ClientProcessGroup, client_processes
@@ -279,7 +279,7 @@ def malevolent_clients(
     log = system.scratch / "attackers.log"
     try:
         for name in names:
-            command = [sys.executable, "-m", "qunfs.bench.adversary.malevolent_client", str(system.cluster.directory)]
+            command = python_command("qunfs.bench.adversary.malevolent_client", str(system.cluster.directory))
             command += ["--client", name, "--kind", attack.kind, "--target", str(target)]
             command += ["--seconds", str(seconds_max)]
             command += ["--files", *map(str, files)] if files else []
@@ -288,7 +288,7 @@ def malevolent_clients(
                 started.append(
                     subprocess.Popen(
                         command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=errors,
-                        start_new_session=True, cwd="/",
+                        start_new_session=True, cwd="/", env=daemon_environment(),
                     )
                 )  # fmt: skip
         for one in started:

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.net.blocks.messages import SOCKET_BYTES
 from qunfs.protocol.model.errors import LocalError
 
@@ -22,8 +23,10 @@ def copier(path: Path, size: int, durability: str) -> Iterator[socket.socket]:
     with ours, theirs:
         for end in (ours, theirs):
             end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SOCKET_BYTES)
-        command = [sys.executable, "-m", __name__, str(path), str(size), durability]
-        with subprocess.Popen(command, stdin=theirs.fileno(), start_new_session=True, cwd="/") as child:
+        command = python_command(__name__, str(path), str(size), durability)
+        with subprocess.Popen(
+            command, stdin=theirs.fileno(), start_new_session=True, cwd="/", env=daemon_environment()
+        ) as child:
             try:
                 theirs.close()
                 _receive(ours, len(_SIGNAL))

@@ -3,6 +3,7 @@
 import subprocess
 from functools import partial
 
+from qunfs.base.own_code import daemon_environment
 from qunfs.bench.harness import mounting
 from qunfs.bench.harness.result_format import Figures, read
 from qunfs.bench.system import QUNFS, System, processes_of
@@ -60,7 +61,14 @@ def _postmark_by_program(stage: RoundContext, program: list[str]) -> Figures:
     command += [f"--files={plan.files}", f"--transactions={plan.transactions}"]
     command += [f"--in={stage.directory}", f"--json={result}"]
     done = subprocess.run(
-        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False, start_new_session=True, cwd="/"
+        command,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
+        start_new_session=True,
+        cwd="/",
+        env=daemon_environment(),
     )
     if done.returncode or not result.exists():
         last_line = done.stderr.strip().rpartition("\n")[2] or "is it a qunfs program?"

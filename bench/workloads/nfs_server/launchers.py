@@ -9,12 +9,12 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.bench.harness.mounting import mounted_with, passed_through, passthrough_directories
 from qunfs.bench.system import STOP_SECONDS_MAX, System
 from qunfs.bench.workloads.nfs_server.over_nfs import Address
@@ -135,10 +135,16 @@ def _plugins() -> Path | None:
 
 
 def _start(arguments: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
-    command = [sys.executable, "-m", *arguments]
+    command = python_command(*arguments)
     with log.open("wb") as output:
         return subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=True, cwd="/"
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+            cwd="/",
+            env=daemon_environment(),
         )
 
 

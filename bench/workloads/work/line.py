@@ -20,6 +20,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.own_code import python_command
 from qunfs.bench.workloads.nfs_server import libc
 from qunfs.protocol.model.errors import LocalError
 
@@ -42,7 +43,7 @@ def delay_line(round_trip_ms: float) -> Iterator[int]:
     """Run a delay line process during the block, and yield its pid.  Raises LocalError."""
     require_root()
     with subprocess.Popen(
-        [sys.executable, "-m", __name__, str(round_trip_ms)],
+        python_command(__name__, str(round_trip_ms)),
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

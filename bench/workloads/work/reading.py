@@ -68,7 +68,7 @@ _MOUNTS: Final = (
         Step("tar", ("tar",), "tar -cf - tree/lib | wc -c"),
         Step("random-again", ("xargs", "md5sum"), _RANDOM),
         Step("git-status", ("git",), "git --no-optional-locks -C tree status --porcelain"),
-        Step("imports", (), f"PYTHONPATH=py {shlex.quote(sys.executable)} -S -B -c '{_IMPORTS}'"),
+        Step("imports", (), f"PYTHONPATH=py {shlex.quote(sys.executable)} -P -S -B -c '{_IMPORTS}'"),
     ),
 )
 """The commands that read the tree, in groups.  Each group runs on a new mount."""

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from qunfs.admin.deploy.templates import Deployment, filled
+from qunfs.base.own_code import python_command
 from qunfs.cluster import Cluster
 from qunfs.host.processes import followed, log_directory
 from qunfs.host.systemd_units import (
@@ -134,9 +135,11 @@ def _values(cluster: Cluster, servers: list[int], client: str, prefix: str) -> d
 
 def _program() -> str:
     """Return the command that runs this installation of qunfs, regardless of PATH."""
-    python = Path(sys.executable)
-    script = python.with_name("qunfs")
-    return f'"{plain(script)}"' if script.exists() else f'"{plain(python)}" -m qunfs.cli.main'
+    python, *words = python_command("qunfs.cli.main")
+    script = Path(python).with_name("qunfs")
+    if script.exists():
+        return f'"{plain(script)}"'
+    return " ".join([f'"{plain(Path(python))}"', *words])
 
 
 def _owner(directory: Path) -> tuple[str, str]:

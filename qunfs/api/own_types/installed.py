@@ -15,6 +15,7 @@ from types import ModuleType
 
 from qunfs.api.own_types.execution import register
 from qunfs.api.own_types.object_type import ObjectType
+from qunfs.base.own_code import daemon_environment, python_command
 from qunfs.base.paths import creating, read_small, replacing, sync_directory
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import LocalError
@@ -101,9 +102,15 @@ def _check_loadable(kind: ObjectType) -> None:
     with tempfile.TemporaryDirectory() as folder:
         file = Path(folder, f"{kind.name}.py")
         file.write_bytes(kind._source)
-        command = [sys.executable, "-m", __name__, str(file)]
+        command = python_command(__name__, str(file))
         done = subprocess.run(  # noqa: S603 - runs only this module
-            command, stdin=subprocess.DEVNULL, capture_output=True, errors="replace", cwd="/", check=False
+            command,
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            errors="replace",
+            cwd="/",
+            env=daemon_environment(),
+            check=False,
         )
     if done.returncode != 0:
         why = done.stderr.strip().rpartition("\n")[2]

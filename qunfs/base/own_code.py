@@ -1,0 +1,43 @@
+"""Start child processes so that they import only the code of this installation.
+
+``python -m`` searches the working directory first.  Daemons work in ``/``, so a mount at ``/qunfs`` would supply their
+code, and any user who can write there could run it.
+"""
+
+import os
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+
+
+def python_command(*words: str) -> list[str]:
+    """Return the command line that runs a module.  ``words`` are its name and its arguments."""
+    # PYTHONSAFEPATH would reach the user's own programs, and -I would hide what "pip install --user" installs.
+    return [sys.executable, "-P", "-m", *words]
+
+
+def module_words(command: Sequence[str]) -> list[str]:
+    """Return the module and the arguments of a :func:`python_command`, or [] for another command line."""
+    match command:
+        case [_, "-P", "-m", *words] | [_, "-m", *words]:  # A server of the previous release runs without -P.
+            return words
+    return []
+
+
+def daemon_environment() -> dict[str, str]:
+    """Return the environment for a child that works in ``/``.
+
+    An empty or relative entry of PYTHONPATH, as ``PYTHONPATH=$PYTHONPATH:DIR`` leaves one, would be searched there.
+    """
+    environment = dict(os.environ)
+    entries = environment.pop("PYTHONPATH", "").split(os.pathsep)
+    if kept := list(filter(os.path.isabs, entries)):
+        environment["PYTHONPATH"] = os.pathsep.join(kept)
+    return environment
+
+
+def is_installed_below(directory: Path) -> bool:
+    """Return whether qunfs or its Python lies in a directory, which is given without symbolic links."""
+    places = (__file__, sys.prefix, sys.base_prefix)
+    spellings = (*places, *map(os.path.realpath, places))
+    return any(Path(place).is_relative_to(directory) for place in spellings)
