@@ -3,6 +3,7 @@
 import contextlib
 import errno
 import os
+import re
 import shlex
 import shutil
 import stat
@@ -15,6 +16,9 @@ from qunfs.protocol.model.errors import LocalError
 
 SMALL_BYTES_MAX: Final = 1 << 20
 """Default size limit for key files and status files, about a thousand times their usual size."""
+LOG_NAME: Final = re.compile(r"(?:server-|mount-|upkeep)[^/]*\.log")
+"""The name of a log in ``DIR/log``.  Rotation appends to it."""
+LOG_MODE: Final = 0o600
 
 
 def read_small(path: Path, bytes_max: int = SMALL_BYTES_MAX) -> bytes:
@@ -174,17 +178,43 @@ def write_draft(path: Path, text: str) -> None:
         file.write(text)
 
 
-def open_log(path: Path) -> BinaryIO:
-    """Open a log file for appending.  Raises OSError or LocalError.
+def open_for_appending(path: Path, mode: int = 0o666) -> BinaryIO:
+    """Open a file for appending, and create it and its directory if they are missing.  Raises OSError or LocalError.
 
-    In another user's directory, root refuses to follow a symbolic link, and gives a new log file to that user.
+    In another user's directory, root refuses to follow a symbolic link, and gives a new file to that user.
     """
     make_folder(path.parent)
+    flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
     if not is_root_visiting(path.parent):
-        return path.open("ab")
+        if path.parent.is_symlink() and is_root_visiting(path.parent.parent):
+            raise _link_refused(path.parent)
+        return open(os.open(path, flags, mode), "ab")
     if path.is_symlink():
-        raise LocalError(f"{path}: root does not log through a link in another user's folder; remove the link")
+        raise _link_refused(path)
     with contextlib.suppress(OSError):
-        path.touch(exist_ok=False)
+        path.touch(mode, exist_ok=False)
         give_to_owner(path)
-    return open(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, 0o666), "ab")
+    return open(os.open(path, flags | os.O_NOFOLLOW, mode), "ab")
+
+
+def _link_refused(link: Path) -> LocalError:
+    return LocalError(f"{link}: root does not write through a link in another user's folder; remove the link")
+
+
+def open_log(path: Path) -> BinaryIO:
+    """Open a log file for appending, and make it and the logs beside it private.  Raises OSError or LocalError."""
+    log = open_for_appending(path, LOG_MODE)
+    make_logs_private(path.parent)
+    return log
+
+
+def make_logs_private(folder: Path) -> None:
+    """Try to keep other users from reading a cluster's logs, which name files.  This includes rotated logs."""
+    with contextlib.suppress(OSError), OwnerRights(folder.parent):
+        if not folder.is_symlink():  # A link may lead to a directory that others use too, such as /var/log.
+            with contextlib.suppress(OSError):
+                folder.chmod(0o700)
+        for log in folder.iterdir():
+            if LOG_NAME.match(log.name) and not log.is_symlink():
+                with contextlib.suppress(OSError):
+                    log.chmod(LOG_MODE)

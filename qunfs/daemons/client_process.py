@@ -19,12 +19,12 @@ from qunfs.admin.health.replicas import as_suspect, of_blocks
 from qunfs.admin.session import cancel_on_signal, read_root
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import in_words
-from qunfs.base.paths import pinned
+from qunfs.base.paths import make_logs_private, pinned
 from qunfs.cluster import FILE_NAME, Cluster, fork_check, load
 from qunfs.cluster.credentials import missing_volume
 from qunfs.daemons.config_versions import ConfigVersionTracker
 from qunfs.daemons.mount_reports import FAILED, WAITING
-from qunfs.host import directory_tracking, mounts
+from qunfs.host import directory_tracking, mounts, processes
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.throttle import QUIET_SECONDS, Throttle
 from qunfs.maintenance.upkeep.schedule import minute_or
@@ -55,6 +55,7 @@ def client_daemon(cluster: Cluster, announce: Announce) -> Iterator[Throttle]:
     """
     throttle = log_to_standard_error()
     directory_tracking.hold(cluster.run_directory)
+    make_logs_private(processes.log_directory(cluster))  # Under systemd, nothing else opens a log there.
     try:
         yield throttle
     except BaseExceptionGroup as group:  # except* would wrap the LocalError in a group again.

@@ -10,7 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
 
-from qunfs.host import systemd_notify
+from qunfs.base.paths import make_logs_private
+from qunfs.host import processes, systemd_notify
 from qunfs.host.log_file import log_to_standard_error
 
 if TYPE_CHECKING:
@@ -78,7 +79,6 @@ def _notify_when_ready(cluster: "Cluster", server: int) -> None:
 
     Do not wait for a quorum, because the other servers may be started only after this one.
     """
-    from qunfs.host import processes
     from qunfs.server.blocks.supervisor import block_pid
 
     while not processes.listens(os.getpid(), cluster.servers[server].port):
@@ -130,7 +130,7 @@ def be_replica(request: ServeRequest) -> int:
     """Run a replica until SIGTERM or SIGINT, and return the exit code."""
     from qunfs.cluster import fork_check, load
     from qunfs.daemons.loopback_check import loopback_warnings
-    from qunfs.host import directory_tracking, disks, processes, serve_options
+    from qunfs.host import directory_tracking, disks, serve_options
 
     cluster = load(request.directory)
     if systemd_notify.is_awaited() and processes.is_retired(cluster, request.server):
@@ -152,6 +152,7 @@ def be_replica(request: ServeRequest) -> int:
         processes.raise_descriptor_limit()  # The block server inherits it.
         cluster = fork_check.checked(cluster).require_set(cluster.server_set)
         directory_tracking.hold(cluster.run_directory)
+        make_logs_private(processes.log_directory(cluster))  # Under systemd, nothing else opens a log there.
         serve_options.record(cluster, request.server, request.durability, request.metrics)
         for directory in disks.directories_of(cluster, request.server):
             disks.track_mount(directory, request.accept_loss)

@@ -14,7 +14,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from qunfs.base.paths import give_to_owner
+from qunfs.base.paths import LOG_MODE, LOG_NAME, give_to_owner
 from qunfs.base.quantities import MIB, parse_size, warn_on_stderr
 from qunfs.host.throttle import Throttle
 from qunfs.protocol.model.errors import LocalError
@@ -63,7 +63,7 @@ class _LogFile:
 
     def _reopen(self) -> None:
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW
-        with open(os.open(self._path, flags, os.fstat(2).st_mode & 0o666), "ab") as fresh:
+        with open(os.open(self._path, flags, LOG_MODE), "ab") as fresh:
             if os.path.sameopenfile(1, 2):
                 os.dup2(fresh.fileno(), 1)
             os.dup2(fresh.fileno(), 2)
@@ -73,9 +73,7 @@ class _LogFile:
 @cache
 def _stderr_log() -> _LogFile | None:
     """Return the qunfs log file that standard error points to, or None if it points elsewhere."""
-    found = re.fullmatch(
-        r"((.*)/log/(?:server-|mount-|upkeep)[^/]*\.log)[^/]*", os.readlink("/proc/self/fd/2"), re.DOTALL
-    )
+    found = re.fullmatch(rf"((.*)/log/{LOG_NAME.pattern})[^/]*", os.readlink("/proc/self/fd/2"), re.DOTALL)
     return _LogFile(Path(found[1])) if found and Path(found[2], "cluster.toml").exists() else None
 
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
 from qunfs.base.own_code import daemon_environment, module_words, python_command
-from qunfs.base.paths import absolute, make_folder, open_log, read_small, replacing, write_draft
+from qunfs.base.paths import absolute, make_folder, open_for_appending, open_log, read_small, replacing, write_draft
 from qunfs.base.system_errors import process_remedy
 from qunfs.host import directory_tracking
 from qunfs.protocol.model.errors import LocalError
@@ -412,7 +412,7 @@ def _writing(cluster: "Cluster") -> Iterator[None]:
 def maintenance_lock(cluster: "Cluster") -> Iterator[None]:
     """Keep other commands from rebuilding, replacing or rotating a server within the block.  Raises LocalError."""
     with _writing(cluster):
-        lock = open_log(cluster.run_directory / "maintenance.lock")
+        lock = open_for_appending(cluster.run_directory / "maintenance.lock")
     with lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
