@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-import qunfs
+import qunfs.cluster
 from qunfs.base.own_code import daemon_environment, module_words, python_command
 from qunfs.daemons.mount_request import prepare
 from qunfs.protocol.model.errors import LocalError
@@ -44,6 +44,7 @@ def test_nothing_else_builds_such_a_command_line():
 
 
 @pytest.mark.parametrize("covered", [Path(qunfs.__file__).parent, Path(sys.prefix)])
-def test_a_mount_may_not_cover_the_installation(made, covered):
+def test_a_mount_may_not_cover_the_installation(tmp_path, covered):
+    made = qunfs.cluster.create(tmp_path / "c", b=0)
     with pytest.raises(LocalError, match="installation"):
         prepare(made.directory, covered, None, None, [], 1.0)
