@@ -35,10 +35,12 @@ from qunfs.protocol.model.disk_space import Room
 from qunfs.protocol.model.errors import DataLost, LocalError, MalformedMessage, NotThoughtOf, QunfsError, StorageError
 from qunfs.protocol.model.messages import Chore
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
+from qunfs.protocol.replica import namespace_loss
 from qunfs.protocol.replica.admission import Rights
 from qunfs.protocol.replica.startup import Outdated, is_unused
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.registers.messages import is_about_registers
+from qunfs.server import past_data
 from qunfs.server._checksums import RowDamaged
 from qunfs.server._damaged_rows import RowScan
 from qunfs.server.checkpoints import CheckpointScheduler
@@ -154,6 +156,7 @@ class Service:
         self._waits_for_space = False
         self._logged_unacknowledged = False
         self._logged_lack = False
+        self._has_left_trace = False
         self._batches = 0
         self._frames = 0
         self._bytes_closed = 0
@@ -171,6 +174,7 @@ class Service:
         ``has_run`` means that the server is not new, even if its store is empty.
         """
         self._check_replacement()
+        past_data.mark_if_emptied(self._cluster, self._server, self._store)
         self._replica.has_run, self._replica.on_loss = has_run, self._report_lost_blocks
         self._replica.begin()
 
@@ -231,6 +235,8 @@ class Service:
                     self.compaction.work()
                     wait_s = min(wait_s, self.compaction.wait_s())
                 self._turns.poll(self._reactor, min(SYNC_TICK_S if busy else IDLE_WAIT_S, wait_s))
+                if not self._has_left_trace:
+                    self._has_left_trace = past_data.leave_trace(self._cluster, self._server, self._store)
                 busy = self._replica.busy()
                 if busy and time.monotonic() - self._last_tick >= SYNC_TICK_S:
                     self._tick()
@@ -586,6 +592,13 @@ class Service:
         clients = [connection for connection in self._origins if connection.peer.kind == "client"]
         return sorted({one.peer.index for one in clients if (one.file_version or 0) < self._cluster.version})
 
+    def _pending_loss(self) -> dict[str, int]:
+        """Return the status field that reports a lost namespace, unless there is no loss or it has been accepted."""
+        mark = namespace_loss.stored_mark(self._store)
+        if namespace_loss.is_pending(mark, self._cluster.loss_accepted_in):
+            return {namespace_loss.STATUS_KEY: mark}
+        return {}
+
     def _describe(self) -> dict[str, Any]:
         return {
             "server": self._server,
@@ -614,6 +627,7 @@ class Service:
             "damaged_objects": len(self._store.damaged),
             **({} if self._store.is_in(self._store.location) else {"files_deleted": True}),
             "accepted_loss": self._store.note(ACCEPTED_LOSS) != b"",
+            **self._pending_loss(),
             **self.compaction.status(),
             **self._store.census(),
             **self._store.sizes(),

@@ -39,6 +39,7 @@ from qunfs.maintenance.mirror.change_feed import SILENT_MAX_S
 from qunfs.maintenance.mirror.copy_progress import CopyProgress
 from qunfs.maintenance.resize.blocks import BlockMover
 from qunfs.maintenance.resize.objects import ObjectMover
+from qunfs.maintenance.scan.namespace_loss import require_no_loss
 from qunfs.maintenance.snapshots.scrubbing import scrub_snapshots
 from qunfs.maintenance.upkeep.inventory import BlockInventory
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
@@ -215,6 +216,7 @@ class ResizeRun:
                 self._reach(_SEALING)
                 self._sealed_at = time.monotonic()
             async with _connected(self._old, "seal") as sealed:
+                await require_no_loss(sealed.core)  # The new servers would not know of it.
                 await objects.finish(sealed.core)
                 if blocks and sealed.blocks:
                     await blocks.finish(sealed.blocks, _SEALED_PATIENCE_S)

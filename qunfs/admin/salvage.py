@@ -31,6 +31,7 @@ from qunfs.protocol.model.errors import DataLost, LocalError
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 from qunfs.protocol.replica import incarnation_tracking, startup
 from qunfs.protocol.replica.incarnation_numbering import UNKNOWN, count_of
+from qunfs.protocol.replica.namespace_loss import is_pending, stored_mark
 from qunfs.protocol.replica.replica_rebuild import WHOLE
 from qunfs.protocol.store.interface import StoreView
 from qunfs.protocol.store.object_cache import Genesis
@@ -46,6 +47,7 @@ _EXPANSION_MAX: Final = 200
 """Maximum ratio of the bytes read to the size of the files.  Forged objects could all share one large state."""
 _CACHED_VERSIONS: Final = 1_000
 _RETIRED: Final = "it is from before a resize"
+_AFTER_LOSS: Final = "it began empty after a loss; to use it, put loss_accepted_in = %d at the top of cluster.toml"
 _UNRELATED: Final = "it has no data of the present servers, and may be from before a resize or from a cancelled one"
 
 
@@ -58,6 +60,7 @@ class Origin:
     start: tuple[int, int]
     known: list[tuple[int, int]]
     is_repairing: bool = False
+    loss_mark: int = 0
 
 
 def origin_of(store: StoreView, n: int) -> Origin:
@@ -71,7 +74,7 @@ def origin_of(store: StoreView, n: int) -> Origin:
     is_repairing = learnt_to != WHOLE and startup.was_whole(store)
     is_whole = is_repairing or (learnt_to == WHOLE and (bool(own) or startup.has_objects(store)))
     known = [(one.number, count_of(one.start)) for one in lives]
-    return Origin(owner, is_whole, (int(number), count_of(start)), known, is_repairing)
+    return Origin(owner, is_whole, (int(number), count_of(start)), known, is_repairing, stored_mark(store))
 
 
 def dated(quorums: QuorumSystem, origins: Sequence[tuple[Disk, Origin]]) -> list[Disk]:
@@ -103,6 +106,7 @@ def salvage(
         origins: list[tuple[Disk, Origin]] = []
         sources: list[tuple[Path, str]] = []
         own: set[int] = set()
+        was_emptied = False
         for server, directories in _places(cluster, copies):
             place = server
             for directory in directories:
@@ -116,6 +120,12 @@ def salvage(
                 if origin is None:
                     report.append(f"{directory} is not used: {fault}")
                     continue
+                if is_pending(origin.loss_mark, cluster.loss_accepted_in):
+                    was_emptied = True
+                    if origin.is_whole:
+                        versions._retain(range(len(origins)), len(origins) + 1)
+                        report.append(f"{directory} is not used: {_AFTER_LOSS % (origin.loss_mark + 1)}")
+                        continue
                 owner = place if origin.owner is None else origin.owner
                 assert owner is not None
                 place = owner if place is None else place
@@ -138,6 +148,8 @@ def salvage(
         if not is_certain:
             doubts.append("the disks do not prove which resize is in effect: check that those read are current")
         written = trio.run(write_copy, copy, file, show, not doubts, cluster.key_fingerprint)
+        if was_emptied and not written.names:  # Such a dump must not replace a good one.
+            raise LocalError("; ".join([*report, "the servers have lost all files: name their old disks with --data"]))
         written.set_aside = set_aside
         return written, report + doubts
 

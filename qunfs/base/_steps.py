@@ -25,6 +25,7 @@ class Do(Enum):
     SHOW_USAGE = "du -ahx {argument} | sort -h | tail", True
     UP = "qunfs up {directory}"
     ACCEPT_LOSS = "qunfs up {directory} --accept-loss"
+    ACCEPT_LOST_NAMESPACE = "qunfs accept-loss {directory}"
     REBUILD = "qunfs rebuild {directory} --server {server}"
     FROM_NOTHING = "qunfs rebuild {directory} --server {server} --from-nothing"
     REPLACE = "qunfs server replace {directory} {server}"

@@ -84,8 +84,10 @@ def dump(
 
             async def work(core: "QuClient", _: "MetadataService") -> "DumpStats":
                 from qunfs.maintenance.dump.taking import Dump
+                from qunfs.maintenance.scan.namespace_loss import require_no_loss
                 from qunfs.maintenance.scan.object_lists import may_have_own_objects
 
+                await require_no_loss(core)
                 if await may_have_own_objects(core, cluster.quorums):
                     say("warning: a dump leaves out the objects of your own types")
                 return await Dump(core, cluster.quorums, on_progress, still, cluster.key_fingerprint).write(out)

@@ -24,7 +24,7 @@ _TASKS: Final = {
     "Run a cluster": ("init", "up", "down", "serve"),
     "Use the file system": ("mount", "umount", "nfs"),
     "Monitor and debug": ("status", "top", "locks", "inspect", "trace"),
-    "Back up and restore": ("snapshot", "dump", "load", "handover"),
+    "Back up and restore": ("snapshot", "dump", "load", "handover", "accept-loss"),
     "Check and maintain": ("fsck", "rebuild", "compact", "contents", "upkeep"),
     "Deploy and reconfigure": ("card", "accept", "bundle", "deploy", "client", "server", "reload", "upgrade", "resize"),
     "Try and measure": ("demo", "bench"),
@@ -124,9 +124,10 @@ def program(words: Sequence[str]) -> typer.Typer:
     )
     app.callback()(top)
     for name in words[:1] if words[:1] and words[0] in COMMANDS else COMMANDS:
-        module = import_module(_HOMES.get(name, f"qunfs.cli.{name}"))
+        python_name = name.replace("-", "_")
+        module = import_module(_HOMES.get(name, f"qunfs.cli.{python_name}"))
         if name in GROUPS:
             app.add_typer(module.app, name=name, cls=_HelpByTaskGroup)
         else:
-            app.command(no_args_is_help=False)(getattr(module, name))
+            app.command(no_args_is_help=False)(getattr(module, python_name))
     return app

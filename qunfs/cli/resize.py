@@ -177,6 +177,7 @@ def _checked_status(cluster: "Cluster", client: str | None, drop_registers: bool
     from qunfs.base.formatting import ways_out
     from qunfs.cluster.credentials import superuser_of
     from qunfs.cluster.replication_setup import any_key
+    from qunfs.maintenance.scan.namespace_loss import NamespaceLost
 
     if cluster.replicates_contents:
         any_key(cluster)
@@ -185,6 +186,8 @@ def _checked_status(cluster: "Cluster", client: str | None, drop_registers: bool
     if missing := what_is_missing(status):
         raise LocalError(f"nothing changed: operations wait {missing}; {ways_out(cluster.directory)}")
     require_newest_of(status)
+    if status.has_lost_namespace():
+        raise NamespaceLost(cluster)
     if not drop_registers:
         require_no_registers(status)
     return status

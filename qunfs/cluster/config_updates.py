@@ -115,6 +115,13 @@ def drop_snapshots(directory: Path | str, time_s: int, clocks_ns: tuple[int, ...
         return commit(cluster, snapshots=cluster.snapshots.with_drop(DropOrder(version, time_s, clocks_ns)))
 
 
+def accept_loss(directory: Path | str) -> Cluster:
+    """Accept that all replicas have lost their data under an earlier cluster.toml, and return the changed cluster."""
+    with _changing(directory) as cluster:
+        version = next_version(cluster, cluster, *fork_check.others(cluster).values()).version
+        return commit(cluster, loss_accepted_in=version)
+
+
 def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:
     """Add a client with new keys, and return the changed cluster.
 

@@ -205,6 +205,8 @@ class Cluster:
     server_set: int = 1
     """Number of the set of servers that ``quorums`` and ``servers`` describe.  Each resize creates a new set."""
     resize: Resize | None = None
+    loss_accepted_in: int = 0
+    """Version of cluster.toml in which an operator last accepted that all replicas had lost their data, or 0."""
 
     def with_set(self, number: int) -> "Cluster":
         """Return the cluster with the old or new server set of a resize selected.  Any other number is ignored."""

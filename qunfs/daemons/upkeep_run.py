@@ -18,7 +18,7 @@ from qunfs.admin import scan_reports
 from qunfs.admin.contents import as_job, open_catalog, post_collected, post_scrub, surveying
 from qunfs.admin.health import collect as health
 from qunfs.admin.health.codes import Code
-from qunfs.admin.health.problems import LOST_NAMESPACE, problems
+from qunfs.admin.health.problems import problems
 from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.admin.health.status_queries import answers_of
 from qunfs.admin.session import run_as
@@ -39,7 +39,7 @@ from qunfs.maintenance.fsck.findings import FINDINGS_MAX
 from qunfs.maintenance.fsck.removed_objects import end_nameless
 from qunfs.maintenance.scan.histories import PATIENCE_S
 from qunfs.maintenance.snapshots import schedule
-from qunfs.maintenance.snapshots.catalog import SKEW_NS, Catalog, Snapshot
+from qunfs.maintenance.snapshots.catalog import SKEW_NS, Snapshot
 from qunfs.maintenance.snapshots.pinning import SnapshotPinner
 from qunfs.maintenance.snapshots.schedule import period_of
 from qunfs.maintenance.snapshots.scrubbing import scrub_all
@@ -159,10 +159,6 @@ def _snapshot_if_due(cluster: Cluster, client: str, every_s: float) -> JobRecord
 
     async def work(core: QuClient, _: MetadataService) -> SnapshotResult:
         async with surveying(core, client, lambda _: None) as survey, as_job(survey, client, schedule.JOB) as registers:
-            if await schedule.has_never_had_files(core):
-                found = await Catalog(survey.holders, survey.seal).snapshots(known=own)
-                if not all(one.head.is_empty for one in found):
-                    raise LocalError(f"{LOST_NAMESPACE}; {Code.NAMESPACE_LOST.remedy}")
             return await SnapshotCreator(survey, registers).take(keep_s)
 
     own, began = trio.run(list_own), time.time()
@@ -205,10 +201,6 @@ async def _require_same_file(core: QuClient) -> None:
 async def _collect(survey: ReferenceScan, shortage: Shortage, last: JobRecord) -> str:
     """Run gc, and return a description of what was left undone, or an empty string."""
     await _require_same_file(survey.core)
-    # Any existing blocks belong to a dump that has yet to be loaded.
-    if await schedule.has_never_had_files(survey.core):
-        log.info("gc: 0 files, and there never were any: no block is treated as garbage")
-        return ""
     times = survey.core.cluster.times
     grace_s = times.full_grace_s if shortage.disks else times.gc_grace_s
     done = await collect(survey, int(grace_s * 1e9))

@@ -40,6 +40,7 @@ COMMANDS = [
         "dump",
         "load",
         "handover",
+        "accept-loss",
         "bundle",
         "deploy",
         "demo",

@@ -90,7 +90,7 @@ CASES = {
     "SNAPSHOT_INCONSISTENT": {
         "inconsistent_snapshot": CatalogEntry(SNAPSHOT.at_ns, SNAPSHOT.head, SNAPSHOT.until_ns, (1,))
     },
-    "NAMESPACE_LOST": {"has_lost_namespace": True},
+    "NAMESPACE_LOST": {"replicas": everywhere(namespace_lost_in=1)},
     "RESIZE_UNFINISHED": {"resize": ResizeProgress(ResizeStage.SWITCHED, [])},
     "SCRUB_UNKNOWN": {"records": PublishedRecords()},
     "NO_CONTENTS_KEY": {"probe": ProbeResult(_key_failure="no such file")},

@@ -126,7 +126,12 @@ class Code(Enum):
     UPKEEP_FAILED = WARNING, NONE, note("see the log of upkeep")
     UPKEEP_LATE = WARNING, NONE, note("see its log"), Step(Do.UPKEEP, "start:", joint=OR)
     SNAPSHOT_MISSED = WARNING, NONE, note("see the log of upkeep"), Step(Do.UPKEEP, "start:", joint=OR)
-    NAMESPACE_LOST = WARNING, NONE, Step(Do.LIST_SNAPSHOTS, "before the snapshots expire, restore one of:")
+    NAMESPACE_LOST = (
+        WARNING,
+        NONE,
+        note("bring their disks back"),
+        Step(Do.ACCEPT_LOST_NAMESPACE, "restore a snapshot or dump, and then run:", joint=OR),
+    )
     RESIZE_UNFINISHED = (
         WARNING,
         NONE,

@@ -31,15 +31,13 @@ from qunfs.admin.health.view import (
 from qunfs.base.exception_groups import main_error
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher
-from qunfs.client.driver.client import open_client
 from qunfs.client.driver.registers import open_registers
 from qunfs.client.driver.timeouts import ROUND_TRIPS, move_on_if_stalled
 from qunfs.cluster import Cluster, load
 from qunfs.host import disks, mounts
 from qunfs.host.serve_options import _Cause, _last_failure
-from qunfs.maintenance.snapshots.catalog import SKEW_NS, CatalogEntry, SnapshotHeader, parse_head_untrusted
+from qunfs.maintenance.snapshots.catalog import SKEW_NS, CatalogEntry, parse_head_untrusted
 from qunfs.maintenance.snapshots.schedule import JOB as SNAPSHOT
-from qunfs.maintenance.snapshots.schedule import has_never_had_files
 from qunfs.maintenance.upkeep import (
     _missing_blocks,
     garbage_collection,
@@ -52,8 +50,6 @@ from qunfs.maintenance.upkeep import (
 from qunfs.maintenance.upkeep.schedule import JOBS, jobs_on
 from qunfs.net.blocks import messages
 from qunfs.net.tls import TlsIdentity
-from qunfs.objects import REGISTRY
-from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError, MalformedMessage, Moved, QunfsError
 from qunfs.protocol.model.in_flight import usual_time
 
@@ -147,7 +143,7 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
             try:
                 with move_on_if_stalled(seconds):
                     await _inspect_snapshots(view, client, listings)
-            except* QunfsError:  # A missing root directory or a resize causes this; both are reported anyway.
+            except* QunfsError:  # A resize causes this, and is reported anyway.
                 pass
 
     try:
@@ -213,30 +209,15 @@ def block_servers(cluster: Cluster, keys: TlsIdentity, seconds: float = 0.0) -> 
 
 
 async def _inspect_snapshots(view: ClusterView, client: str, listings: list[CatalogEntry]) -> None:
-    """Record in ``view`` whether the newest snapshot is crash-consistent, and whether the namespace was lost.
-
-    The namespace counts as lost if the replicas have never had a file, but a snapshot has some.
-    """
+    """Record in ``view`` whether the newest snapshot is crash-consistent."""
     blocks, seal = BlockClient(view.cluster, client), ContentsCipher(view.cluster.contents_key(client))
     blocks.fail_fast()
-
-    async def head_of(listing: CatalogEntry) -> SnapshotHeader | None:
-        with suppress(OSError):  # A scrub reports snapshots whose descriptor (head) block is lost.
-            return parse_head_untrusted(seal.open((await blocks.get([listing.name]))[0]))
-        return None
-
+    newest = max((one for one in listings if one.at_ns < view.now * 1e9 + SKEW_NS), default=listings[-1])
     async with blocks.running():
-        newest = max((one for one in listings if one.at_ns < view.now * 1e9 + SKEW_NS), default=listings[-1])
-        if (head := await head_of(newest)) and not head.moment:
-            view.inconsistent_snapshot = newest
-        if what_is_missing(view.status):
-            return
-        async with open_client(view.cluster, client, REGISTRY, view=View.REPLICAS, follows=False) as core:
-            is_unused = await has_never_had_files(core)
-        for listing in reversed(listings) if is_unused else ():
-            if (head := await head_of(listing)) and not head.is_empty:
-                view.has_lost_namespace = True
-                return
+        with suppress(OSError):  # A scrub reports snapshots whose descriptor (head) block is lost.
+            head = parse_head_untrusted(seal.open((await blocks.get([newest.name]))[0]))
+            if head is not None and not head.moment:
+                view.inconsistent_snapshot = newest
 
 
 async def _read_records(cluster: Cluster, client: str, seconds: float, found: PublishedRecords, is_check: bool) -> None:

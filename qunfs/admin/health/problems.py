@@ -14,6 +14,7 @@ from qunfs.admin.health.view import ClusterView, ResizeStage, level_of
 from qunfs.base._steps import OR, Do, Step, Steps, note
 from qunfs.base.formatting import counted, named
 from qunfs.host.mounts import EXPIRED, REFUSED
+from qunfs.maintenance.scan import namespace_loss
 from qunfs.maintenance.snapshots.catalog import SKEW_NS
 from qunfs.maintenance.snapshots.schedule import is_missed
 from qunfs.maintenance.upkeep import _missing_blocks
@@ -24,7 +25,6 @@ from qunfs.net.blocks.placing import copies, share_of
 from qunfs.protocol.model.evidence import Ground
 from qunfs.protocol.model.quorum import mask_of, servers_of
 
-LOST_NAMESPACE: Final = "the replicas have lost their data: they know of no file, but snapshots have some"
 _LIES: Final = (Ground.WRONG_BLOCK.value, Ground.MALFORMED.value)
 _GROWTH_MIN: Final = 1 << 20
 _GROWTH_MARGIN: Final = 4
@@ -115,6 +115,8 @@ def _of_service(view: ClusterView) -> Iterator[Problem]:
         yield Problem(Code.UNAVAILABLE, None, view.probe.failure)
     elif view.probe is None and (waiting := replicas.what_is_missing(status)):
         yield Problem(Code.UNAVAILABLE, None, f"operations wait {waiting}")
+    if status.has_lost_namespace():
+        yield Problem(Code.NAMESPACE_LOST, None, namespace_loss.SUMMARY)
     free = status.those(lambda one: not one.is_full)
     if len(free) < len(status.replicas) and view.cluster.quorums.lacking(mask_of(free)):
         text = "too few replicas have free space"
@@ -336,8 +338,6 @@ def _of_upkeep(view: ClusterView) -> Iterator[Problem]:
             is_running = record.runner and now < record.due(every_s)
             steps = (note(f"{record.runner} is still running it"),) if is_running else ()
             yield Problem(Code.UPKEEP_LATE, None, f"no {job} has ended since {date(record.since)}", _steps=steps)
-    if view.has_lost_namespace:
-        yield Problem(Code.NAMESPACE_LOST, None, LOST_NAMESPACE)
     if newest := view.inconsistent_snapshot:
         yield Problem(Code.SNAPSHOT_INCONSISTENT, None, f"newest snapshot {newest.id} is not crash-consistent")
     if (snapshots := view.snapshots()) is not None:

@@ -18,6 +18,7 @@ from qunfs.cluster import Cluster, resize_gate
 from qunfs.cluster.history import link_of
 from qunfs.host.mounts import MountRecord
 from qunfs.host.processes import replica_pid
+from qunfs.maintenance.scan import namespace_loss
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
 from qunfs.net import _causes
 from qunfs.net.reactor import TOO_MANY
@@ -151,6 +152,10 @@ class ClusterStatus:
     def has_run(self, server: int) -> bool:
         """Return whether enough replicas remember an earlier start of a server that at least one of them is correct."""
         return self.is_believed(set(self.those(lambda one: one.has_seen_start(server))) - {server})
+
+    def has_lost_namespace(self) -> bool:
+        """Return whether all replicas have lost their data, and no operator has accepted that yet."""
+        return namespace_loss.is_lost(self.cluster, {server: one.values for server, one in self.replicas.items()})
 
     def silent(self) -> list[int]:
         """Return the replicas that have not answered."""

@@ -99,7 +99,6 @@ class ClusterView:
     probe: ProbeResult | None = None
     inconsistent_snapshot: CatalogEntry | None = None
     """The newest snapshot, if it is not crash-consistent."""
-    has_lost_namespace: bool = False
     proofs: list[Suspect] = field(default_factory=list)
     """The proofs against servers that this machine remembers."""
     accusations: list[Suspect] = field(default_factory=list)

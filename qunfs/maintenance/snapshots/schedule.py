@@ -5,14 +5,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from qunfs.cluster import Cluster
-from qunfs.maintenance.scan.walk import SUPERUSER, replies
 from qunfs.maintenance.snapshots.catalog import Snapshot
 from qunfs.maintenance.upkeep import schedule as upkeep
-from qunfs.nfs.calls import query_call
-from qunfs.objects.ids import ROOT
-from qunfs.objects.state import ATTRIBUTES_ROW, DIRECTORY_ROW, FIRST_COOKIE, unpack_header
-from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.operation import QueryUpdate
 
 JOB: Final = "snapshot"
 _MISSED_PERIODS: Final = 3
@@ -44,15 +38,6 @@ def due_keep_s(cluster: Cluster, own: Sequence[Snapshot], now: float) -> float:
     keep_max_s = cluster.times.keep_max_s
     rules = [(rule.every_s, min(rule.keep_s, keep_max_s)) for rule in cluster.snapshots.schedule]
     return max((keep_s for every_s, keep_s in rules if not is_served(every_s, keep_s)), default=0.0)
-
-
-async def has_never_had_files(core: QueryUpdate) -> bool:
-    """Return whether the root never had an entry, as in a new cluster or after all replicas have lost their data."""
-    (top,) = await replies(core, [query_call(SUPERUSER, "fsck.rows", ROOT, (ATTRIBUTES_ROW, 1))])
-    if top is None or not top.ok:
-        raise LocalError("the root directory cannot be read: see qunfs fsck")
-    header = dict(top.result[0]).get(DIRECTORY_ROW)
-    return header is not None and unpack_header(header).next_cookie == FIRST_COOKIE
 
 
 def changed_at(cluster: Cluster) -> float:

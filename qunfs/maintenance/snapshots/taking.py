@@ -23,6 +23,7 @@ from qunfs.maintenance.dump.taking import fill_copy
 from qunfs.maintenance.dump.writing import DumpStats, LineGenerator
 from qunfs.maintenance.mirror.cache import cached_mirror
 from qunfs.maintenance.mirror.namespace import Mirror
+from qunfs.maintenance.scan.namespace_loss import require_no_loss
 from qunfs.maintenance.snapshots.catalog import FORMAT, Catalog, Snapshot, SnapshotHeader
 from qunfs.maintenance.snapshots.pinning import SnapshotPinner, pin_margin_s
 from qunfs.maintenance.snapshots.rows import RowSorter
@@ -98,6 +99,7 @@ class SnapshotCreator:
     async def take(self, keep_s: float, label: str = "") -> SnapshotResult:
         """Take the snapshot, to be kept for ``keep_s`` seconds.  Raises LocalError."""
         self._keep_s, self._label, self._began_ns = keep_s, label, time.time_ns()
+        await require_no_loss(self._survey.core)
         await self._begin(keep_s)
         cluster = self._holders.blocks.cluster
         self._margin_ns = int(min(pin_margin_s(keep_s), cluster.times.keep_max_s - keep_s) * 1e9)

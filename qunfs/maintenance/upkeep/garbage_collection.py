@@ -17,6 +17,7 @@ from typing import Final
 
 from qunfs.client.driver.registers import open_registers
 from qunfs.maintenance.fsck.findings import FINDINGS_MAX
+from qunfs.maintenance.scan.namespace_loss import require_no_loss
 from qunfs.maintenance.upkeep import _missing_blocks
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.server_group import left_out_lines
@@ -77,7 +78,9 @@ async def collect(survey: ReferenceScan, grace_ns: int, dry_run: bool = False) -
     sweep = _Sweep(survey, grace_ns, dry_run)
     await holders.each(sweep.read_clock)
     holders.require_enough()
+    await require_no_loss(survey.core)
     await survey.find_blocks(settle=not dry_run)
+    await require_no_loss(survey.core)  # The replicas may have restarted during the scan.
     if survey.lacks_nodes:
         await _require_that_no_node_returns(survey)
     await holders.each(sweep.run)

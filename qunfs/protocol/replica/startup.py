@@ -36,6 +36,7 @@ from qunfs.protocol.replica.incarnation_numbering import (
     start_after,
 )
 from qunfs.protocol.replica.incarnation_tracking import Lives
+from qunfs.protocol.replica.namespace_loss import inherit_mark, reported_mark
 from qunfs.protocol.replica.peer_requests import Inquiry
 from qunfs.protocol.replica.replica_rebuild import WHOLE, Learning
 from qunfs.protocol.store.interface import StoreView
@@ -341,6 +342,8 @@ class Beginning:
         """Begin a new incarnation and a full rebuild, because the disk is empty although this server has run before."""
         if self._on_loss is not None:
             self._on_loss()
+        marks = {server: reported_mark(reply.values) for server, (_, reply) in self._statuses.items()}
+        inherit_mark(self._store, self._quorums, marks)
         self.learning.learnt_to = 0
         self._begin_incarnation(wall_ns)
 

@@ -2,27 +2,21 @@
 
 import os
 import re
-import shutil
 
 import pytest
 import trio
 
-from qunfs import cluster
 from qunfs.admin.health.collect import collect
 from qunfs.admin.health.problems import verdict
-from qunfs.admin.servers import stop_upkeep
-from qunfs.cluster import config_updates
-from qunfs.cluster.snapshots import parse_schedule
-from qunfs.daemons import upkeep_run
 from qunfs.maintenance.snapshots.catalog import Catalog
 from qunfs.objects.ids import ROOT
-from tests.maintenance.snapshots.processes import in_the_foreground, seen, up
+from tests.maintenance.snapshots.processes import in_the_foreground, seen
 from tests.support.clusters import mounted
 from tests.support.intruder import Forger, directory
 from tests.support.nfs_caller import Caller, ok
 from tests.support.nfs_tcp import Link
 from tests.support.programs import eventually, said, skip_without_fuse
-from tests.support.snapshot_cluster import LARGE, remove_all, running
+from tests.support.snapshot_cluster import LARGE, running
 from tests.support.upkeep_cluster import User
 
 pytestmark = pytest.mark.full
@@ -103,26 +97,3 @@ def test_an_inconsistent_snapshot_is_marked_and_reported_while_it_is_the_newest(
         site.take("--still")
         assert "SNAPSHOT_INCONSISTENT" not in site.text("status", "--timeout", 60)
         assert re.findall(r"(?m)^(\w+).*\(not crash-consistent\)", site.text("snapshot list")) == [bad]
-
-
-def test_upkeep_takes_no_snapshot_of_a_lost_namespace(tmp_path):
-    made = cluster.create(tmp_path / "c", b=0, contents="replicated")
-    with up(made) as site:
-        empty = site.take("--still")
-        assert not problems(made)
-        site.do(User.write, b"thesis", b"text")
-        good = site.take("--still")
-        site.do(remove_all)
-        assert not problems(made), "removing all files is no loss"
-    shutil.rmtree(made.directory / "servers/0/data")
-    with up(made) as site:
-        stop_upkeep(made)
-        (line,) = problems(made)
-        assert line.startswith("the replicas have lost their data")
-        made = config_updates.set_schedule(made.directory, parse_schedule(["1d:20d"]))
-        assert "have lost their data" in upkeep_run.look(made, "client-1", "snapshot").trouble
-        assert site.listed() == [empty, good]
-        site.text("snapshot restore", "latest", "/")
-        assert site.do(User.read, b"thesis") == b"text"
-        assert not upkeep_run.look(made, "client-1", "snapshot").trouble
-        assert len(site.listed()) == 3

@@ -51,10 +51,6 @@ async def blocks_held(user: User) -> int:
 def test_room_comes_back_after_up_and_silence_shows_when_upkeep_is_gone(small: Cluster) -> None:
     house, pid = UpkeepCluster(small), upkeep_pid(small)
     house.do(User.store, DATA)
-    began = time.time()
-    eventually(lambda: (record := record_of(small)) is not None and record.has_run and record.since > began + 8)
-    assert house.do(blocks_held) > 0, "replicas that never had a file may have lost all: a dump needs the blocks"
-    house.do(User.create, b"first")
     eventually(lambda: house.do(blocks_held) == 0)
     assert record_of(small, "scrub") is None
     done("up", small.directory, *ASYNC)

@@ -13,6 +13,7 @@ from qunfs.protocol.model.history import ZERO, ZERO_HISTORY, Candidate, LogicalT
 from qunfs.protocol.model.messages import BeginReply, LivesReply, RecallReply, StatusReply
 from qunfs.protocol.model.quorum import QuorumSystem, threshold
 from qunfs.protocol.model.read_leases import HONOURED_S
+from qunfs.protocol.replica import namespace_loss
 from qunfs.protocol.replica.incarnation_numbering import LIFE_STEP, Life, count_of, life_after, start_after
 from qunfs.protocol.replica.incarnation_tracking import Lives
 from qunfs.protocol.replica.startup import Beginning, Outdated, Stage
@@ -120,6 +121,23 @@ def test_nobody_is_served_before_a_quorum_has_said_what_it_knows() -> None:
     assert begun.beginning.stage is Stage.WHOLE
     assert begun.beginning.knows(A)
     assert (begun.life.number, count_of(begun.life.start)) == (0, 1)
+
+
+@pytest.mark.parametrize(
+    ("own", "reported", "expected"),
+    [(0, {1: 4, 2: 4}, 4), (4, {}, 0), (4, {1: 4}, 0), (0, {1: 4, 2: 1 << 60}, 4), (0, {1: 4, 2: 1 << 70}, 0)],
+)
+def test_a_rebuilt_server_inherits_the_confirmed_mark_of_a_loss(own, reported, expected) -> None:
+    begun = Begun()
+    namespace_loss.set_mark(begun.store, own)
+    begun.tick()
+    for server in range(1, 6):
+        begun._reply(server, BeginReply(False, ((0, THIRD), *[NOBODY] * 5), has_objects=True))
+    for server in range(1, 6):
+        status = StatusReply({namespace_loss.STATUS_KEY: reported.get(server, 0)})
+        begun.beginning.told(server, 0, status, begun.now, WALL_NS)
+    assert begun.life.number == life_after(0, WALL_NS)
+    assert namespace_loss.stored_mark(begun.store) == expected
 
 
 def test_an_empty_disk_of_a_server_that_others_know_begins_another_life() -> None:

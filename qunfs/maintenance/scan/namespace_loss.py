@@ -1,0 +1,61 @@
+"""Keep maintenance from taking what is left after all replicas have lost their data for the whole file system."""
+
+import shlex
+from collections.abc import Mapping
+from typing import Final
+
+import trio
+
+from qunfs.client.driver.client import QuClient
+from qunfs.cluster import Cluster
+from qunfs.maintenance.scan.histories import PATIENCE_S
+from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import mask_of
+from qunfs.protocol.replica.namespace_loss import confirmed_mark, is_serving, reported_mark
+
+SUMMARY: Final = "the replicas have lost their data, and began with an empty file system"
+_WAIT_S: Final = 6 * PATIENCE_S
+_RETRY_S: Final = 0.5
+
+
+class NamespaceLost(LocalError):
+    """All replicas have lost their data, and no operator has accepted that yet."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        where = shlex.quote(str(cluster.directory))
+        super().__init__(
+            f"{SUMMARY}; bring their disks back, or restore a snapshot or dump and then run: qunfs accept-loss {where}"
+        )
+
+
+def is_lost(cluster: Cluster, statuses: Mapping[int, Mapping[str, object]]) -> bool:
+    """Return whether b+1 of the replicas' untrusted statuses report a loss that has not been accepted."""
+    return confirmed_mark(cluster.quorums, {server: reported_mark(one) for server, one in statuses.items()}) > 0
+
+
+async def require_no_loss(core: QuClient) -> None:
+    """Raise NamespaceLost if the namespace is lost, and LocalError if no quorum tells whether it is."""
+    cluster = core.cluster
+    statuses: dict[int, Mapping[str, object]] = {}
+
+    def has_quorum() -> bool:
+        return cluster.quorums.contains_quorum(mask_of(list(statuses)))
+
+    async def ask(server: int) -> None:
+        status = await core.server_status(server, PATIENCE_S)
+        while status is None or not is_serving(status):
+            await trio.sleep(_RETRY_S)
+            status = await core.server_status(server, PATIENCE_S)
+        statuses[server] = status
+        if has_quorum():
+            nursery.cancel_scope.cancel()
+
+    with trio.move_on_after(_WAIT_S):
+        async with trio.open_nursery() as nursery:
+            for server in range(cluster.n):
+                nursery.start_soon(ask, server)
+    if is_lost(cluster, statuses):
+        raise NamespaceLost(cluster)
+    if not has_quorum():
+        where = shlex.quote(str(cluster.directory))
+        raise LocalError(f"too few replicas report whether they have their data; see: qunfs status {where}")

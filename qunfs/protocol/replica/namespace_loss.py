@@ -1,0 +1,56 @@
+"""The mark of a replica that began anew, together with its peers, although its server has had data.
+
+To the protocol, a quorum with empty disks is a new cluster.  The mark tells maintenance that files may be missing from
+it.  It holds the version of cluster.toml at the time of the loss, and counts until a later version accepts the loss.
+No request sets or clears it.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from qunfs.protocol.model.quorum import QuorumSystem, completing
+from qunfs.protocol.store.interface import StoreView
+
+STATUS_KEY: Final = "namespace_lost_in"
+"""Key of the mark in a replica's status."""
+_NOTE: Final = b"namespace lost"
+_BYTES: Final = 8
+
+
+def set_mark(store: StoreView, version: int) -> None:
+    """Record a loss under the given version of cluster.toml.  0 clears the mark."""
+    store.set_note(_NOTE, version.to_bytes(_BYTES, "big"))
+
+
+def stored_mark(store: StoreView) -> int:
+    """Return a store's mark, or 0 if it has none."""
+    return int.from_bytes(store.note(_NOTE), "big")
+
+
+def is_pending(mark: int, accepted_in: int) -> bool:
+    """Return whether a mark counts, given the version of cluster.toml that last accepted a loss, or 0."""
+    return mark > 0 and mark >= accepted_in
+
+
+def reported_mark(status: Mapping[str, object]) -> int:
+    """Return the mark in a replica's untrusted status, or 0.  One that does not serve yet may still be rebuilt."""
+    mark = status.get(STATUS_KEY)
+    if is_serving(status) and isinstance(mark, int) and 0 < mark < 1 << 8 * _BYTES:
+        return mark
+    return 0
+
+
+def is_serving(status: Mapping[str, object]) -> bool:
+    """Return whether a replica's status shows that its startup handshake is over."""
+    return status.get("stage") in (None, "learning")
+
+
+def confirmed_mark(quorums: QuorumSystem, marks: Mapping[int, int]) -> int:
+    """Return the highest mark that b+1 servers report or exceed, or 0.  So liars can neither invent nor raise one."""
+    server = completing(quorums.exceeds_malevolent, sorted(marks, key=lambda one: -marks[one]))
+    return 0 if server is None else marks[server]
+
+
+def inherit_mark(store: StoreView, quorums: QuorumSystem, marks: Mapping[int, int]) -> None:
+    """Replace the mark of a store that is about to be rebuilt by that of the peers, whose namespace it gets."""
+    set_mark(store, confirmed_mark(quorums, marks))

@@ -1,0 +1,43 @@
+"""The traces, outside a replica's data directory, which show that an empty one is not that of a new cluster."""
+
+from contextlib import suppress
+from pathlib import Path
+
+from qunfs.base.paths import give_to_owner, sync_directory
+from qunfs.cluster import Cluster
+from qunfs.protocol.replica import namespace_loss
+from qunfs.protocol.replica.startup import has_objects, is_unused
+from qunfs.protocol.store.versions import VersionStore
+from qunfs.server.blocks.log import SEGMENTS
+
+
+def mark_if_emptied(cluster: Cluster, server: int, store: VersionStore) -> None:
+    """Mark a fresh store as the result of a loss, if its server has had objects or blocks.  Raises StorageError.
+
+    A resize's new servers are exempt, because the resize copies again whatever they lose.
+    """
+    if is_unused(store) and not cluster.is_new_set and _has_had_data(cluster, server):
+        namespace_loss.set_mark(store, cluster.version)
+        store.commit()
+
+
+def leave_trace(cluster: Cluster, server: int, store: VersionStore) -> bool:
+    """Record beside the data directory that the server has objects.  Return False if it has none yet."""
+    if not has_objects(store):
+        return False
+    trace = _trace(cluster, server)
+    with suppress(OSError):  # It exists already, or the server's own directory is read-only.
+        trace.touch(0o644, exist_ok=False)
+        give_to_owner(trace)
+        sync_directory(trace.parent)
+    return True
+
+
+def _has_had_data(cluster: Cluster, server: int) -> bool:
+    with suppress(OSError):  # The block server reports a disk that cannot be read.
+        return _trace(cluster, server).exists() or any(cluster.blocks_directory(server).glob(f"{SEGMENTS}.*"))
+    return False
+
+
+def _trace(cluster: Cluster, server: int) -> Path:
+    return cluster.server_directory(server) / "data.made"
