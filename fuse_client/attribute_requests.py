@@ -218,6 +218,20 @@ def require_served(name: bytes) -> None:
         raise pyfuse3.FUSEError(errno.EOPNOTSUPP)
 
 
+def changes_rights(known: fattr3, attr: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields) -> bool:
+    """Return whether a SETATTR may change anybody's rights.
+
+    tar and ``cp -p`` give each file the owner that it already has.  That changes only its ctime.
+    """
+    if fields.update_mode:
+        return True
+    if fields.update_uid and attr.st_uid != known.uid:
+        return True
+    if fields.update_gid and attr.st_gid != known.gid:
+        return True
+    return (fields.update_uid or fields.update_gid) and bool(known.mode & SET_ID)
+
+
 def changes_of(attr: pyfuse3.EntryAttributes, fields: pyfuse3.SetattrFields, others: fattr3 | None = None) -> sattr3:
     """Convert a FUSE SETATTR into a sattr3.  Pass the object's attributes as ``others`` if the caller is not the owner.
 

@@ -42,7 +42,13 @@ from qunfs.client.vfs.range_operations import FallocateMode, RangeOperations
 from qunfs.client.vfs.replication import RunningBlockAccess
 from qunfs.client.vfs.write_back import WriteBack
 from qunfs.fuse_client.acl_requests import AclRequests
-from qunfs.fuse_client.attribute_requests import SET_ID, AttributeReader, AttributeWriter, require_served
+from qunfs.fuse_client.attribute_requests import (
+    SET_ID,
+    AttributeReader,
+    AttributeWriter,
+    changes_rights,
+    require_served,
+)
 from qunfs.fuse_client.binding.attributes import in_kernel, unknown_entry, void_in_kernel
 from qunfs.fuse_client.binding.handlers import (
     Allocate,
@@ -301,7 +307,7 @@ class QunfsOperations(Handlers):
             # Write back dirty mmap pages first, or they would overwrite the new mtime when they arrive.
             await self._pages.send_mapped(file)
         defers = not fields.update_size and file in self._writers
-        if file is not None and (fields.update_mode or fields.update_uid or fields.update_gid) and file.holds_data:
+        if file is not None and file.holds_data and changes_rights(file.known, attr, fields):
             defers = False  # Until the replicas have the change, other mounts let users at the data by the old rights.
         with self._files.write_back.deferring(inode) if defers else nullcontext():
             entry = await self._writer.setattr(inode, attr, fields, fh, ctx)

@@ -210,6 +210,15 @@ def test_new_rights_of_a_file_with_data_hold_when_the_call_returns(default, repl
         assert (mode_of(replicas.view(path)), replicas.view(path).stat().st_uid) == expected
 
 
+def test_a_chown_that_changes_nothing_travels_with_the_size(default, other):
+    path = default.delegated() / "f"
+    with path.open("xb", buffering=0) as file:
+        file.write(b"12345")
+        os.fchown(file.fileno(), os.getuid(), os.getgid())
+        assert default.unsent()
+    assert other.view(path).stat().st_size == 5
+
+
 @pytest.mark.parametrize("options", ["", "async"])
 def test_gathered_changes_leave_by_themselves(site, replicas, options):
     mount = site.mount(options)
