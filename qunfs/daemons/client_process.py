@@ -27,6 +27,7 @@ from qunfs.daemons.mount_reports import FAILED, WAITING
 from qunfs.host import directory_tracking, mounts, processes
 from qunfs.host.log_file import log_to_standard_error
 from qunfs.host.throttle import QUIET_SECONDS, Throttle
+from qunfs.maintenance.upkeep.local_garbage import keep_clean
 from qunfs.maintenance.upkeep.schedule import minute_or
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
@@ -196,14 +197,9 @@ def _moved(path: str, old: Path, new: Path) -> str:
 
 
 async def keep_folder_clean(core: "QuClient", folder: Path) -> None:
-    """Periodically delete the local contents of files that other clients have removed.
-
-    The import is delayed, so that it does not slow down start-up.
-    """
+    """Periodically delete the local contents of files that other clients have removed."""
     with suppress(FileNotFoundError), pinned(folder) as held:  # The folder may have been moved just now.
         await trio.sleep(minute_or(core.cluster.times.gc_every_s))
-        from qunfs.maintenance.upkeep.local_garbage import keep_clean
-
         await keep_clean(core, held)
 
 

@@ -12,6 +12,7 @@ from typing import Final
 
 import trio
 
+from qunfs.admin.health import accusations
 from qunfs.admin.health.replicas import PROOF_FIELDS, ClusterStatus, Suspect, as_suspect, identity_of
 from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
 from qunfs.client.driver.client import QuClient
@@ -83,8 +84,6 @@ async def share(core: QuClient) -> bool:
     cluster, incarnations = core.cluster, core.incarnations()
     if not (proofs := recall(cluster, [0] * cluster.n)) or core.principal.rights != "rw":
         return True
-    from qunfs.admin.health import accusations  # It is slow to load, and most processes never need it.
-
     is_done = False
     try:
         # Shield it, or a mount that ends just after it has found a proof would tell nobody.
