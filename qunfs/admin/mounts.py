@@ -104,14 +104,25 @@ def left_in(folder: Path) -> str | None:
         return str(error)
     if not count:
         return None
-    return f"{folder} holds {counted(count, 'unsent update')}: mount with it again before this machine restarts"
+    return f"{folder} holds {counted(count, 'unsent update')}: mount with it again"
 
 
 def unmount_warning(folder: Path) -> str | None:
-    """Return a warning if the mount that has just ended left updates unsent, or if the replicas refused some."""
+    """Return a warning if the mount that has just ended left updates unsent, or if the replicas refused some.
+
+    Unsent updates are made to survive a reboot first.
+    """
+    from qunfs.client.vfs.journal import seal_abandoned
     from qunfs.client.vfs.write_errors import take_refused
 
     left = left_in(folder)
+    if left is not None:
+        try:
+            seal_abandoned(folder)
+        except LocalError:
+            pass  # The warning is about this error.
+        except OSError as error:
+            left += f" before this machine restarts, because it cannot be synced ({error.strerror})"
     if count := take_refused(folder):
         refused = f"{counted(count, 'acknowledged update')} failed or got another name: see the mount's log"
         return refused if left is None else f"{refused}; {left}"

@@ -7,10 +7,12 @@
 
 A running mount never syncs the journal. After a power cut it could therefore hold updates that were applied long ago,
 and replaying them would undo later ones.  So a journal is valid only until the machine restarts or the disk is
-remounted, unless the mount synced and sealed it at shutdown.
+remounted, unless it was synced and sealed: by the mount at shutdown, or after a kill by ``qunfs umount``.
 """
 
 import contextlib
+import errno
+import fcntl
 import logging
 import os
 import re
@@ -26,6 +28,7 @@ import msgpack
 from qunfs.base.paths import OwnerRights, chown_remedy, sync_directory
 from qunfs.client.delegation.write_back_queue import Backlog
 from qunfs.client.vfs.power_cuts import PowerCuts, boot_id
+from qunfs.client.vfs.sync_tracker import sync_file_system
 from qunfs.protocol.model.errors import LocalError, QunfsError
 
 log = logging.getLogger(__name__)
@@ -85,6 +88,10 @@ class JournalFile:
             return Backlog(self, records)
         except (ValueError, TypeError, LookupError, QunfsError) as error:
             raise self._damaged() from error
+
+    def is_sealed(self) -> bool:
+        """Return whether the journal, as last read or written, stays valid after a restart of the machine."""
+        return self._is_sealed
 
     def _damaged(self) -> LocalError:
         return LocalError(f"{self._shown} is damaged: remove it to discard the last changes of its mount")
@@ -166,6 +173,24 @@ class JournalFile:
             os.close(self._fd)
             self._fd = None
         return is_written
+
+
+def seal_abandoned(folder: Path) -> None:
+    """Make what a killed mount has left in a folder survive a restart of the machine.
+
+    Raises LocalError if the journal is unreadable, and OSError if the folder is in use or cannot be synced.
+    """
+    lock = os.open(folder / "store", os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        journal = JournalFile(folder)
+        backlog = journal.backlog()
+        if backlog.entries and not journal.is_sealed():
+            sync_file_system(lock)  # The updates may commit local contents, which must be on the disk first.
+            if not journal.close(backlog.close()):
+                raise OSError(errno.EIO, "the journal cannot be written")
+    finally:
+        os.close(lock)
 
 
 def _begins_with_record(data: bytes) -> bool:

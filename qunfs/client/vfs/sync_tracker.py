@@ -194,7 +194,7 @@ class SyncTracker:
         """
         with self._disk_lock:
             try:
-                _sync_file_system(self._disk)
+                sync_file_system(self._disk)
             except OSError as error:
                 parts = list(self._unsynced)
                 try:
@@ -235,7 +235,7 @@ class SyncTracker:
             log.warning("%s has lost power while it was in use: unsynced writes may be lost", self._folder.resolve())
         if not self._cuts.was_left_synced:
             if any((self._folder / "data").iterdir()):
-                _sync_file_system(self._disk)
+                sync_file_system(self._disk)
             # A new folder needs this sync, but its parent may be unreadable.
             with contextlib.suppress(PermissionError):
                 sync_directory(self._folder / "..")
@@ -279,7 +279,8 @@ class SyncTracker:
             log.warning("%s cannot be synced (%s): after a power cut, files may count as damaged", folder, error)
 
 
-def _sync_file_system(fd: int) -> None:
+def sync_file_system(fd: int) -> None:
+    """Sync the whole file system that holds an open file.  Raises OSError."""
     if ctypes.CDLL(None, use_errno=True).syncfs(fd):
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code))

@@ -53,7 +53,7 @@ class Site:
 @pytest.fixture
 def site(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "fsync", lambda _: None)
-    monkeypatch.setattr(sync_tracker, "_sync_file_system", lambda _: None)
+    monkeypatch.setattr(sync_tracker, "sync_file_system", lambda _: None)
     return Site(tmp_path)
 
 

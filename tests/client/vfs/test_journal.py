@@ -1,6 +1,7 @@
 """The journal's file.  The two samples were written by a real mount of the commit in their names."""
 
 import errno
+import fcntl
 import os
 import struct
 import zlib
@@ -8,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from qunfs.client.vfs.journal import NAME, JournalFile
+from qunfs.client.vfs import journal as journal_module
+from qunfs.client.vfs.journal import NAME, JournalFile, seal_abandoned
 from qunfs.protocol.model.errors import LocalError
 from tests.support.journal_samples import SEALED
 
@@ -113,6 +115,36 @@ def test_a_record_that_makes_no_sense_is_damage(tmp_path, record):
 def test_what_a_power_cut_leaves_does_not_count(tmp_path, caplog, data):
     assert not read(tmp_path, data).entries
     assert "before the machine restarted" in caplog.text
+
+
+@pytest.fixture
+def killed(tmp_path, monkeypatch):
+    """A folder that a killed mount has left, and the header that its journal had at each sync of the disk."""
+    (tmp_path / "store").touch()
+    (tmp_path / NAME).write_bytes(unsealed(KILLED))
+    headers = []
+    monkeypatch.setattr(
+        journal_module,
+        "sync_file_system",
+        lambda _: headers.append((tmp_path / NAME).read_bytes()[: len(OF_THIS_BOOT)]),
+    )
+    return headers
+
+
+def test_a_killed_mounts_journal_survives_a_reboot_once_it_is_sealed(tmp_path, killed, monkeypatch):
+    seal_abandoned(tmp_path)
+    assert killed == [OF_THIS_BOOT]
+    monkeypatch.setattr(journal_module, "boot_id", lambda: "00000000-0000-0000-0000-000000000000")
+    assert [entry.member.method for entry in JournalFile(tmp_path).backlog().entries] == METHODS
+
+
+def test_the_journal_of_a_running_mount_is_not_sealed(tmp_path, killed):
+    with (tmp_path / "store").open() as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        with pytest.raises(BlockingIOError):
+            seal_abandoned(tmp_path)
+    assert not killed
+    assert (tmp_path / NAME).read_bytes() == unsealed(KILLED)
 
 
 def test_another_format_is_refused(tmp_path):

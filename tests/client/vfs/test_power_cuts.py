@@ -436,7 +436,7 @@ async def test_a_write_during_a_sync_stays_unsynced(machine, monkeypatch):
 
 
 async def test_a_rewritten_file_is_synced_behind_its_close_and_all_at_the_end(machine, monkeypatch):
-    monkeypatch.setattr(sync_tracker, "_sync_file_system", lambda _: None)
+    monkeypatch.setattr(sync_tracker, "sync_file_system", lambda _: None)
     async with machine.store.syncing.running():
         obj, other = await machine.file(), await machine.file(name=b"g", synced=False)
         machine.synced.clear()
@@ -460,7 +460,7 @@ async def test_a_file_that_stays_open_is_synced_and_committed_in_time(machine, m
 async def test_nobody_waits_for_a_checkpoint(machine, monkeypatch, nursery):
     began, ended = threading.Event(), threading.Event()
     monkeypatch.setattr(sync_tracker, "_ONE_BY_ONE_MAX", 0)
-    monkeypatch.setattr(sync_tracker, "_sync_file_system", lambda _: (began.set(), ended.wait(120)))
+    monkeypatch.setattr(sync_tracker, "sync_file_system", lambda _: (began.set(), ended.wait(120)))
     obj = await machine.file(synced=False)
     nursery.start_soon(machine.store.syncing.checkpoint)
     await until(began.is_set)
@@ -474,7 +474,7 @@ async def test_nobody_waits_for_a_checkpoint(machine, monkeypatch, nursery):
 
 async def test_what_a_killed_mount_has_written_is_synced_by_the_next(machine, monkeypatch):
     synced = []
-    monkeypatch.setattr(sync_tracker, "_sync_file_system", lambda fd: synced.append(Path(f"/proc/self/fd/{fd}")))
+    monkeypatch.setattr(sync_tracker, "sync_file_system", lambda fd: synced.append(Path(f"/proc/self/fd/{fd}")))
     await machine.file(synced=False)
     machine.mount()
     async with machine.store.syncing.running():
@@ -488,7 +488,7 @@ def lose_write(_fd):
 @pytest.mark.parametrize("is_known", [True, False], ids=["one file's fsync fails", "none does"])
 async def test_an_error_of_the_whole_disk_costs_the_file_that_has_it_or_else_all(machine, monkeypatch, is_known):
     monkeypatch.setattr(sync_tracker, "_ONE_BY_ONE_MAX", 0)
-    monkeypatch.setattr(sync_tracker, "_sync_file_system", lose_write)
+    monkeypatch.setattr(sync_tracker, "sync_file_system", lose_write)
     await machine.file(name=b"synced")
     files = [await machine.file(name=name, synced=False) for name in (b"f", b"g")]
     bad = machine.path(files[0])
@@ -507,7 +507,7 @@ async def test_an_error_that_an_fsync_has_reported_neither_costs_nor_hides_a_lat
             lose_write(fd)
 
     monkeypatch.setattr(sync_tracker, "_ONE_BY_ONE_MAX", 0)
-    monkeypatch.setattr(sync_tracker, "_sync_file_system", sync_disk)
+    monkeypatch.setattr(sync_tracker, "sync_file_system", sync_disk)
     first, unreported = await machine.file(synced=False), ["first"]
     machine.failures.append(OSError(errno.EIO, "lost"))
     with refused(errno.EIO):
@@ -537,7 +537,7 @@ async def test_an_error_of_the_disk_costs_only_files_that_were_written_before_it
         os.set_blocking(machine.store.syncing._disk, False)
 
     monkeypatch.setattr(sync_tracker, "_ONE_BY_ONE_MAX", 0)
-    monkeypatch.setattr(sync_tracker, "_sync_file_system", lambda fd: os.get_blocking(fd) or lose_write(fd))
+    monkeypatch.setattr(sync_tracker, "sync_file_system", lambda fd: os.get_blocking(fd) or lose_write(fd))
     await machine.store.syncing.checkpoint()
     if is_earlier:
         strike()
