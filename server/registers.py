@@ -7,26 +7,36 @@ the registers become unavailable but the replica keeps running.
 import logging
 import shutil
 import struct
+from collections.abc import Callable, Mapping
+from types import MappingProxyType
 from typing import Final
 
 from qunfs.base.paths import sync_directory
 from qunfs.cluster import Cluster
-from qunfs.cluster.model import is_keeper
+from qunfs.cluster.register_rights import OWN_PREFIXES, RegisterRights
 from qunfs.net.connection import Connection
+from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import MalformedMessage, StorageError
+from qunfs.protocol.replica.admission import Rights
+from qunfs.registers.listing import Coverage, Entry
 from qunfs.registers.messages import (
-    CANNOT_MOVE,
     DISK_FULL,
+    LIST,
     OK,
     OUT_OF_ORDER,
     READ,
     READ_ONLY,
+    STORE,
+    Page,
+    pack_page,
     pack_reply,
+    parse_list_untrusted,
     parse_request_untrusted,
 )
-from qunfs.registers.records import VARIANT_BYTES
+from qunfs.registers.records import NEVER_WRITTEN, Verifier, variant_of
 from qunfs.registers.server import RegisterServer
 from qunfs.registers.table import Table
+from qunfs.registers.value_selection import record_to_copy
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
 
@@ -38,21 +48,8 @@ _INITIAL_SPACE_MIN: Final = 4 * RESERVE_BYTES
 """Minimum free disk space for creating the files.  With less, their log and preallocation would fill the disk."""
 _SPACE_CHECK_S: Final = 1.0
 """Interval between checks of the free disk space."""
-_OWN_PREFIXES: Final = (b"mounts/", b"upkeep/", b"contents/")
-"""Name prefixes of the registers that qunfs itself writes.  A cluster resize copies none, but these are rewritten."""
 _REPLY_BYTES_AT_ONCE: Final = 1 << 20
 """Queued reply bytes above which replies are sent before the batch ends.  Small requests can have large replies."""
-
-
-def _confined_prefixes(cluster: Cluster) -> dict[int, bytes]:
-    """Map each confined client to the prefix of the only registers that it may write: its mounts' status records."""
-    return {client.index: f"mounts/{client.name}/".encode() for client in cluster.clients if client.volume}
-
-
-def _owners(cluster: Cluster) -> dict[bytes, set[int]]:
-    """Map registers to their only writers: each client's proofs against servers, and the record that holds gc back."""
-    proofs = {f"mounts/{client.name}/proofs".encode(): {client.index} for client in cluster.clients}
-    return proofs | {b"contents/missing": {client.index for client in cluster.clients if is_keeper(client)}}
 
 
 class RegisterService:
@@ -61,14 +58,31 @@ class RegisterService:
     It queues the replies to a batch of messages until :meth:`answer` commits and sends them.
     """
 
-    def __init__(self, cluster: Cluster, server: int, durability: Durability) -> None:
-        self._cluster, self._confined, self._owners = cluster, _confined_prefixes(cluster), _owners(cluster)
+    def __init__(
+        self,
+        cluster: Cluster,
+        server: int,
+        durability: Durability,
+        admitted: Mapping[int, Rights] = MappingProxyType({}),
+    ) -> None:
+        """``admitted`` has the clients' rights at the present stage of a resize.  The caller keeps it current."""
+        self._admitted = admitted
+        self.is_whole = True
+        """False while this server may lack registers.  It then ignores clients, which ask others and again."""
+        self.coverage: Coverage | None = None
+        """The peers whose registers were copied after a loss, if some are yet to be heard."""
+        self.on_open: Callable[[], None] | None = None
+        self._cluster = cluster
+        self._rights = RegisterRights(cluster)
+        self._verifier: Verifier | None = None
+        self._index = server
         self._durability: Durability = durability
         self._directory = cluster.registers_directory(server)
         self._rows: DiskRows | None = None
         self._server: RegisterServer | None = None
         self._replies: list[tuple[Connection, bytes]] = []
         self._reply_bytes = 0
+        self._lacks_room = False
         self._reopen_at = self._space_check_at = 0.0
         self._applied_seen = self._fsyncs_before = 0
 
@@ -76,27 +90,40 @@ class RegisterService:
         """Return the number of flushes to disk so far."""
         return self._fsyncs_before + (0 if self._rows is None else self._rows.fsyncs)
 
+    def has_files(self) -> bool:
+        """Return whether the directory has a database, and it is the open one if one is open."""
+        path = self._directory / "data.mdb"
+        try:
+            path.stat()
+            return self._rows is None or self._rows.table.is_at(path.resolve())
+        except FileNotFoundError:
+            return False
+        except OSError:  # Opening the files will report that.
+            return True
+
+    def is_failing(self, now: float) -> bool:
+        """Return whether the files could not be used, or had no room for copies, when that was last tried."""
+        return now < self._reopen_at or self._lacks_room
+
     def has_users(self, now: float) -> bool:
         """Return whether an application has written a register other than qunfs's own, or True if that is unknown."""
         try:
             if self._server is None and now >= self._reopen_at and self._directory.exists():
                 self._open()
-            return (
-                self._directory.exists() if self._server is None else self._server.table.has_other_than(_OWN_PREFIXES)
-            )
+            return self._directory.exists() if self._server is None else self._server.table.has_other_than(OWN_PREFIXES)
         except (OSError, StorageError, ValueError, struct.error) as error:
             self._fail(error, now)
             return True
 
     def take(self, connection: Connection, payload: bytes, now: float, wall_ns: int) -> None:
         """Handle one request and queue its reply.  Raises MalformedMessage."""
-        if connection.peer.kind != "client":
-            raise MalformedMessage("only clients use registers")
         try:
-            reply = self._reply(connection.peer.index, payload, now, wall_ns)
+            reply = self._reply_to(connection.peer, payload, now, wall_ns)
         # Damaged rows raise ValueError or struct.error.
         except (OSError, StorageError, ValueError, struct.error) as error:
             self._fail(error, now)
+            return
+        if not reply:
             return
         self._replies.append((connection, reply))
         self._reply_bytes += len(reply)
@@ -116,9 +143,42 @@ class RegisterService:
         for connection, reply in replies:
             connection.send(reply)
 
+    def adopt(self, entries: list[Entry], now: float, wall_ns: int) -> int | None:
+        """Store and commit what the peers vouch for.  Return how many records were new, or None on failure."""
+        try:
+            if self._open_for(READ, now) != OK:
+                return None
+            self._lacks_room = False
+            copied = 0
+            for entry in entries:
+                record = self._record_to_adopt(entry, wall_ns)
+                if record:
+                    status = self._open_for(STORE, now)
+                    if self._server is not None:
+                        status = self._server.adopt(entry.key, record)
+                    self._lacks_room = status == DISK_FULL
+                    if self._lacks_room:
+                        return None
+                    copied += status == OK
+            if self._server is not None:
+                self._server.table.commit()
+        except (OSError, StorageError, ValueError, struct.error) as error:
+            self._fail(error, now)
+            return None
+        return copied
+
+    def _record_to_adopt(self, entry: Entry, wall_ns: int) -> bytes:
+        held = NEVER_WRITTEN if self._server is None else self._server.table.record(entry.key)
+        if self._index >= entry.variant.n or max(entry.records, default=NEVER_WRITTEN) <= held:
+            return NEVER_WRITTEN
+        record, is_valid = record_to_copy(entry.variant, entry.key, entry.records, self._keys(), self._rights, wall_ns)
+        return record if record > held and (is_valid or not held) else NEVER_WRITTEN
+
     def take_over(self, cluster: Cluster) -> None:
         """Switch to the rights and keys of a new cluster configuration."""
-        self._cluster, self._confined, self._owners = cluster, _confined_prefixes(cluster), _owners(cluster)
+        self._cluster = cluster
+        self._rights = RegisterRights(cluster)
+        self._verifier = None
         if self._server is not None:
             self._server = self._serve(self._server.table)
 
@@ -133,43 +193,86 @@ class RegisterService:
             )
         self._close_files()
 
+    def _reply_to(self, peer: Peer, payload: bytes, now: float, wall_ns: int) -> bytes:
+        """Return the reply to a request, or nothing."""
+        if payload[0] == LIST:
+            return self._page(parse_list_untrusted(payload), now)
+        if peer.kind != "client":
+            raise MalformedMessage("only clients read and write registers")
+        return self._reply(peer.index, payload, now, wall_ns)
+
+    def _page(self, after: bytes, now: float) -> bytes:
+        if self._open_for(READ, now) != OK:
+            return b""
+        rows, is_last = ([], True) if self._server is None else self._server.table.page(after)
+        return pack_page(Page(after, rows, is_last, self.is_whole))
+
     def _reply(self, client: int, payload: bytes, now: float, wall_ns: int) -> bytes:
-        kind, number, key, _, _ = parse_request_untrusted(payload)
-        name = key[VARIANT_BYTES:]
-        if kind != READ:
-            if not name.startswith(self._confined.get(client, b"")) or client not in self._owners.get(name, {client}):
-                return pack_reply(number, READ_ONLY)
-            if self._cluster.resize is not None and not name.startswith(_OWN_PREFIXES):
-                return pack_reply(number, CANNOT_MOVE)
+        kind, number, key, _, record = parse_request_untrusted(payload)
+        is_copy = kind == STORE and self._is_mover(client)
+        if kind != READ and not is_copy and not self._rights.allows(client, key):
+            return pack_reply(number, READ_ONLY)
+        if not self._knows(key):
+            return b""
+        status = self._open_for(kind, now)
+        if self._server is None:
+            return pack_reply(number, status)
+        if is_copy:
+            return pack_reply(number, self._server.adopt(key, record))
+        return self._server.step(client, payload, wall_ns)
+
+    def _is_mover(self, client: int) -> bool:
+        """Return whether a client is the resize command, which brings the records of all writers to a closed server."""
+        resize = self._cluster.resize
+        if resize is None or client != resize.copy.index:
+            return False
+        return client in self._admitted and self._admitted[client].read_write
+
+    def _knows(self, key: bytes) -> bool:
+        """Return whether this server has every write to a register that it may have acknowledged."""
+        if self.coverage is None or not self.is_whole:
+            return self.is_whole
+        variant = variant_of(key)
+        return variant is None or self.coverage.is_enough_for(variant)
+
+    def _open_for(self, kind: int, now: float) -> int:
+        """Open the files, and return OK or the reason why not.  A READ does not create them."""
         if self._rows is None or self._server is None:
             if now < self._reopen_at:
-                return pack_reply(number, OUT_OF_ORDER)
+                return OUT_OF_ORDER
             if not self._directory.exists():
                 if kind == READ:
-                    return pack_reply(number, OK)
+                    return OK
                 if shutil.disk_usage(self._directory.parent).free < _INITIAL_SPACE_MIN:
-                    return pack_reply(number, DISK_FULL)
+                    return DISK_FULL
             self._open()
         assert self._rows is not None
         assert self._server is not None
         if now >= self._space_check_at or self._rows.applied != self._applied_seen:
             self._space_check_at, self._applied_seen = now + _SPACE_CHECK_S, self._rows.applied
             self._server.is_full = self._rows.room() < RESERVE_BYTES // 2
-        return self._server.step(client, payload, wall_ns)
+        return OK
 
     def _open(self) -> None:
         self._rows = DiskRows(self._directory, self._durability)
         self._server = self._serve(Table(self._rows))
         self._rows.sync()  # Flush what a killed process left in the page cache, because it is about to be acknowledged.
         sync_directory(self._directory.parent)
+        if self.on_open is not None:
+            self.on_open()
 
     def _serve(self, table: Table) -> RegisterServer:
-        # Imported late, because it is slow to load and most replicas never need it.
-        from qunfs.cluster.signatures import ClientSignatures
-
-        signatures = ClientSignatures(self._cluster)
         self._space_check_at = 0.0
-        return RegisterServer(table, signatures.writers, signatures)
+        writers = {client.index for client in self._cluster.clients if client.rights == "rw"}
+        return RegisterServer(table, writers, self._keys())
+
+    def _keys(self) -> Verifier:
+        if self._verifier is None:
+            # Imported late, because it is slow to load and most replicas never need it.
+            from qunfs.cluster.signatures import ClientSignatures
+
+            self._verifier = ClientSignatures(self._cluster)
+        return self._verifier
 
     def _fail(self, error: Exception, now: float) -> None:
         """Close the files after a storage error and drop the queued replies.  Clients retry and get OUT_OF_ORDER."""

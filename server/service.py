@@ -39,7 +39,7 @@ from qunfs.protocol.replica import namespace_loss
 from qunfs.protocol.replica.admission import Rights
 from qunfs.protocol.replica.startup import Outdated, is_unused
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
-from qunfs.registers.messages import is_about_registers
+from qunfs.registers.messages import PAGE, is_about_registers
 from qunfs.server import past_data
 from qunfs.server._checksums import RowDamaged
 from qunfs.server._damaged_rows import RowScan
@@ -48,6 +48,7 @@ from qunfs.server.compaction import CompactionScheduler
 from qunfs.server.fair_scheduler import FairScheduler
 from qunfs.server.lmdb_rows import Durability
 from qunfs.server.peer_links import PeerLinks
+from qunfs.server.register_catch_up import RegisterCatchUp
 from qunfs.server.registers import RegisterService
 from qunfs.server.store import ACCEPTED_LOSS, ReplicaStore, open_store, set_aside
 from qunfs.server.version_pruner import VersionPruner
@@ -132,7 +133,8 @@ class Service:
             limits=cluster.limits,
             describe=self._describe,
         )
-        self.registers = RegisterService(cluster, server, durability)
+        self.registers = RegisterService(cluster, server, durability, self._rights)
+        self._catch_up = RegisterCatchUp(cluster, server, store, self.registers)
         self.compaction = CompactionScheduler(store, server, cluster.n)
         self._replica.on_chore = self._schedule_maintenance
         self._lost = self._replica.patience.lost
@@ -175,8 +177,12 @@ class Service:
         """
         self._check_replacement()
         past_data.mark_if_emptied(self._cluster, self._server, self._store)
-        self._replica.has_run, self._replica.on_loss = has_run, self._report_lost_blocks
+        self._replica.has_run, self._replica.on_loss = has_run, self._note_loss
         self._replica.begin()
+
+    def _note_loss(self) -> None:
+        self._catch_up.note_loss()
+        self._report_lost_blocks()
 
     def _report_lost_blocks(self) -> None:
         """Tell the block server that it may lack blocks: they may have been on the disk that was lost, or is old."""
@@ -230,6 +236,9 @@ class Service:
                 if self._stopping.hung_up:
                     self._stopping.hung_up = False
                     self._reload()
+                if now >= self._catch_up.due or self._replica.lacks_data:
+                    self._catch_up.step(now, time.time_ns(), bool(self._replica.lacks_data))
+                    self._reactor.flush()
                 wait_s = min(wait_s, self._step_sweep())
                 if self.compaction.is_wanted:
                     self.compaction.work()
@@ -263,6 +272,8 @@ class Service:
         self._answer(self._replica.sweep(time.monotonic(), time.time_ns()))
         self._others.keep_up()
         self._log_unacknowledged_start()
+        if self._store.is_in(self._cluster.data_directory(self._server)):
+            self._catch_up.check_files()
         if self._replica.lacks_data:
             self._await_disk()
         # Poll for the next cluster.toml, which ends the resize.
@@ -338,6 +349,8 @@ class Service:
             self._replica.renewed(server)
         self._replica.limits = self.sweep.limits = new.limits
         self.registers.take_over(new)
+        if new.protocol != self._cluster.protocol:
+            self._catch_up.begin_anew()
         if new.resize is None and self._cluster.resize is not None:
             self._store.change_log().stop()
         self._cluster, self._file_hash = new, link_of(new)[1]
@@ -447,6 +460,7 @@ class Service:
                 connection.send(greeting)
         else:
             self._others.connected(connection)
+            self._catch_up.connected(connection)
 
     def on_frames(self, batch: Iterable[tuple[Connection, bytes]]) -> None:
         """Handle a batch of messages, commit, and then send the replies."""
@@ -466,7 +480,10 @@ class Service:
                 continue
             try:
                 if is_about_registers(payload):
-                    self.registers.take(connection, payload, now, wall_ns)
+                    if payload[0] == PAGE and connection.peer.kind == "server":
+                        self._catch_up.receive(connection, payload)
+                    else:
+                        self.registers.take(connection, payload, now, wall_ns)
                     continue
                 replies = step(origins[connection], payload, now, wall_ns)
             except MalformedMessage as error:
@@ -550,6 +567,8 @@ class Service:
         origin = self._origins.pop(connection)
         del self._links[origin.link]
         self._replica.disconnected(origin, time.monotonic())
+        if connection.peer.kind == "server":
+            self._catch_up.closed(connection)
         if connection.peer.kind == "server" and self._others.closed(connection, reason):
             self._dispatch(self._replica.unreachable(connection.peer.index, time.monotonic()))
 
@@ -611,6 +630,7 @@ class Service:
             "client_releases": self._client_releases(),
             "older_clients": self._older_clients(),
             "users_registers": self.registers.has_users(time.monotonic()),
+            **self._catch_up.status(time.monotonic()),
             "types": self._types,
             "uptime_s": time.monotonic() - self._started,
             "durability": self._durability,

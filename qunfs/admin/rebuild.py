@@ -14,7 +14,7 @@ from qunfs.admin.empty_start import require_may_start_empty, require_redundancy
 from qunfs.admin.health import stop_safety
 from qunfs.admin.health.codes import VOTES
 from qunfs.admin.health.collect import collect_servers
-from qunfs.admin.health.replicas import progress
+from qunfs.admin.health.replicas import lack_of_registers, progress
 from qunfs.admin.health.view import ClusterView
 from qunfs.admin.servers import start
 from qunfs.base.formatting import counted, named
@@ -120,7 +120,12 @@ async def await_ready(
         elif (status := ReplicaStatus(answer)).has_deleted_files:
             raise LocalError(FILES_DELETED.format(server))
         elif status.is_ready and not status.count("damaged_objects"):
-            return rebuilt, litter.by_client()
+            if status.lacks_registers is None:
+                return rebuilt, litter.by_client()
+            if status.lacks_registers == "failing":
+                raise LocalError(f"server {server} {lack_of_registers(status)}")
+            heard = trio.current_time()
+            show(f"server {server} {lack_of_registers(status)}")
         elif status.is_ready:
             heard, damaged = trio.current_time(), int(status.count("damaged_objects"))
             # A fetch that fails starts again from nothing, which is no advance.

@@ -20,7 +20,7 @@ import trio
 from qunfs.admin.contents import bar, carry_losses, post_losses
 from qunfs.admin.health import stop_safety
 from qunfs.admin.health.collect import collect_servers, new_servers
-from qunfs.admin.health.replicas import CLOSED, ClusterStatus, what_is_missing
+from qunfs.admin.health.replicas import CLOSED, what_is_missing
 from qunfs.admin.membership_changes import reload_replicas
 from qunfs.admin.servers import running_here, start
 from qunfs.admin.session import OBJECTS_KEPT
@@ -31,6 +31,7 @@ from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher
 from qunfs.client.driver.base import ClientNetworkDriver
 from qunfs.client.driver.client import QuClient
+from qunfs.client.driver.register_copies import RegisterCopies
 from qunfs.cluster import FILE_NAME, Cluster, keys, load, resizing
 from qunfs.cluster.credentials import superuser_of
 from qunfs.cluster.replication_setup import any_key
@@ -39,6 +40,7 @@ from qunfs.maintenance.mirror.change_feed import SILENT_MAX_S
 from qunfs.maintenance.mirror.copy_progress import CopyProgress
 from qunfs.maintenance.resize.blocks import BlockMover
 from qunfs.maintenance.resize.objects import ObjectMover
+from qunfs.maintenance.resize.registers import RegisterMover
 from qunfs.maintenance.scan.namespace_loss import require_no_loss
 from qunfs.maintenance.snapshots.scrubbing import scrub_snapshots
 from qunfs.maintenance.upkeep.inventory import BlockInventory
@@ -84,18 +86,6 @@ class _ServerSetConnections(NamedTuple):
 
     core: QuClient
     blocks: BlockClient | None
-
-
-def require_no_registers(status: ClusterStatus) -> None:
-    """Raise LocalError if a server reports read/write registers of users' programs, which a resize cannot move.
-
-    One report suffices, because some kinds of register use only one server.
-    """
-    if holders := status.those(lambda one: one.count("users_registers")):
-        raise LocalError(
-            f"programs have written registers at {named('server', holders)}, and a resize cannot move them; "
-            "save their values yourself, and give --drop-registers"
-        )
 
 
 @contextmanager
@@ -211,6 +201,7 @@ class ResizeRun:
             if new is not None:
                 blocks = stack.enter_context(closing(BlockMover(new, ContentsCipher(any_key(self._old)), self._show)))
             if not self._has_reached(_SEALING):
+                await self._copy_registers(is_final=False)
                 await self._copy_beside_mounts(objects, blocks)
                 self._say("sealing the old servers: operations wait from now on")
                 self._reach(_SEALING)
@@ -220,6 +211,23 @@ class ResizeRun:
                 await objects.finish(sealed.core)
                 if blocks and sealed.blocks:
                     await blocks.finish(sealed.blocks, _SEALED_PATIENCE_S)
+            await self._copy_registers(is_final=True)
+
+    async def _copy_registers(self, is_final: bool) -> None:
+        """Copy the registers.  The pass before the seal finds obstacles while clients do not wait yet."""
+        mover = RegisterMover(self._old, self._new, is_final)
+        key = "seal" if is_final else "copy"
+        old = RegisterCopies(as_key(self._old, key), key, self._old)
+        new = RegisterCopies(as_key(self._new, "copy"), "copy", self._new)
+        self._show("copying registers")
+        async with _running(old, new):
+            await mover.copy(old, new)
+        if not is_final:
+            self._require([f"fix old server {one}: it does not list its registers" for one in old.left_out()], True)
+        if mover.losses() and not self.drop_registers:
+            raise LocalError(f"this would lose {'; '.join(mover.losses())}; to accept that, give --drop-registers")
+        for loss in mover.losses() if is_final else ():
+            self._say(f"dropping {loss}")
 
     async def _copy_beside_mounts(self, objects: ObjectMover, blocks: BlockMover | None) -> None:
         """Run copy passes while mounts are active, until few changes remain or the mounts outpace the copy."""
@@ -308,8 +316,6 @@ class ResizeRun:
                 break
             self._show("waiting for servers and clients")
             time.sleep(0.3)
-        if not self.drop_registers:
-            require_no_registers(now.old)
         self._require(steps, not (what_is_missing(now.old) or what_is_missing(now.new)))
 
     def _require(self, steps: Sequence[str], may_be_forced: bool) -> None:
@@ -327,18 +333,25 @@ async def _connected(cluster: Cluster, key: str, with_blocks: bool = True) -> As
     core = QuClient(cluster, key, REGISTRY, OBJECTS_KEPT)
     core.use_view(View.REPLICAS)
     blocks = BlockClient(cluster, key) if with_blocks and cluster.replicates_contents else None
+    async with _running(core, *filter(None, [blocks])):
+        yield _ServerSetConnections(core, blocks)
+
+
+@asynccontextmanager
+async def _running(*drivers: ClientNetworkDriver[Any]) -> AsyncIterator[None]:
+    """Keep clients connected.  Raises LocalError if one stalls."""
 
     async def keep(driver: ClientNetworkDriver[Any], task_status: trio.TaskStatus[None]) -> None:
-        async with driver.running(connect_s=0.0 if driver is core else 1.0):
+        async with driver.running(connect_s=1.0 if isinstance(driver, BlockClient) else 0.0):
             task_status.started()
             while (waiting := driver.stalled(SILENT_MAX_S)) is None:  # noqa: ASYNC110 - there is no event to wait for
                 await trio.sleep(1.0)
-        raise LocalError(f"{'new' if cluster.is_new_set else 'old'} servers: {waiting}")
+        raise LocalError(f"{'new' if driver.cluster.is_new_set else 'old'} servers: {waiting}")
 
     async with trio.open_nursery() as nursery:
-        for driver in filter(None, (core, blocks)):
+        for driver in drivers:
             await nursery.start(keep, driver)
-        yield _ServerSetConnections(core, blocks)
+        yield
         nursery.cancel_scope.cancel()
 
 

@@ -50,7 +50,7 @@ def resize(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only show what would change.")] = False,
     cancel: Annotated[bool, typer.Option("--cancel", help="Cancel the resize and keep the old servers.")] = False,
     drop_registers: Annotated[
-        bool, typer.Option("--drop-registers", help="Proceed even though your programs' registers will be lost.")
+        bool, typer.Option("--drop-registers", help="Proceed without the registers that the new servers cannot hold.")
     ] = False,
     force: Annotated[
         bool, typer.Option("--force", help="Proceed without servers that are down or clients with an old cluster.toml.")
@@ -95,7 +95,7 @@ def resize(
         return
     else:
         resizing.addresses_for(cluster, quorums, addresses)
-        needed_bytes = _print_plan(cluster, quorums, _checked_status(cluster, client, drop_registers), client)
+        needed_bytes = _print_plan(cluster, quorums, _checked_status(cluster, client), client)
         has_other_disks = _has_other_disks(cluster)
         if (
             addresses is None
@@ -168,12 +168,11 @@ def _report_no_resize(cluster: "Cluster") -> None:
     say(f"no resize is under way, and the cluster has {level_of(cluster)}; -b, -t or --servers give it another level")
 
 
-def _checked_status(cluster: "Cluster", client: str | None, drop_registers: bool) -> "ClusterStatus":
+def _checked_status(cluster: "Cluster", client: str | None) -> "ClusterStatus":
     """Return the cluster's status.  Raise LocalError if a precondition for starting a resize is not met."""
     from qunfs.admin.health.replicas import what_is_missing
     from qunfs.admin.health.status_queries import cluster_status
     from qunfs.admin.membership_changes import require_newest_of
-    from qunfs.admin.resize import require_no_registers
     from qunfs.base.formatting import ways_out
     from qunfs.cluster.credentials import superuser_of
     from qunfs.cluster.replication_setup import any_key
@@ -188,8 +187,6 @@ def _checked_status(cluster: "Cluster", client: str | None, drop_registers: bool
     require_newest_of(status)
     if status.has_lost_namespace():
         raise NamespaceLost(cluster)
-    if not drop_registers:
-        require_no_registers(status)
     return status
 
 

@@ -6,6 +6,7 @@ Programs use :func:`qunfs.open_registers`.  Like :mod:`qunfs.protocol`, this pac
 * :mod:`.variants`: ``Variant``, the server counts and quorum sizes of the six protocols.  Read this first.
 * :mod:`.client`: ``RegisterClient``, which uses :mod:`.rounds`, :mod:`.value_selection` and :mod:`.channels`.
 * :mod:`.server`: ``RegisterServer``, which stores its registers in a :mod:`.table`.
+* :mod:`.listing`: ``Listing``, with which servers and :mod:`.copy_client` find all registers.
 * :mod:`.records`, :mod:`.messages`, :mod:`.limits`: the data formats and limits.
 
 docs/internals/registers.md derives the quorum sizes.

@@ -45,5 +45,16 @@ A writer that crashed may have left the register in that state permanently.
 REREAD_FIRST_S: Final = 0.001
 """Pause before the second attempt at a read.  It doubles with each further attempt."""
 
+PAGE_BYTES: Final = 64 << 10
+"""Size from which a page of a listing is full.  Verifying all its signatures must not keep a replica busy for long."""
+PATIENCE_S: Final = 5.0
+"""Time for which a listing or a copy waits for a server that it could do without."""
+PAGE_PATIENCE_S: Final = 0.25
+"""Additional patience for each page of a listing."""
+PAGE_DELAY_S: Final = 0.004
+"""The least delay that a page counts as, however fast it arrives.  The patience covers one client's quota."""
+LISTED_BOUND_S: Final = 30.0
+"""The time bound that a listing gives to a self-timed variant.  Servers do not store the writer's."""
+
 SIGNATURES_KEPT: Final = 4096
 """Number of verified signatures to cache.  Verifying one takes longer than a round trip on the same machine."""

@@ -8,13 +8,14 @@ even if two processes write under the same client name.  A record without its va
 """
 
 import struct
+from functools import lru_cache
 from hashlib import blake2b
 from typing import Final, Protocol
 
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.registers.limits import NAME_BYTES_MAX
-from qunfs.registers.variants import Variant
+from qunfs.registers.limits import LISTED_BOUND_S, NAME_BYTES_MAX
+from qunfs.registers.variants import Variant, possible_variants
 
 _TIME_AND_WRITER: Final = struct.Struct(">QI")
 _DIGEST_AT: Final = 12
@@ -40,6 +41,16 @@ class Signer(Verifier, Protocol):
         """Return this client's signature on the message."""
 
 
+class WriterRights(Protocol):
+    """The rules for the names that each client may write."""
+
+    def has_existed(self, client: int) -> bool:
+        """Return whether some client has, or has had, this number."""
+
+    def allows(self, client: int, key: bytes) -> bool:
+        """Return whether a client may write the register with this key."""
+
+
 def key_of(variant: Variant, name: bytes) -> bytes:
     """Return the key under which servers store a register.
 
@@ -48,6 +59,16 @@ def key_of(variant: Variant, name: bytes) -> bytes:
     if not 0 < len(name) <= NAME_BYTES_MAX:
         raise LocalError(f"a register's name has 1 to {NAME_BYTES_MAX} bytes, and this one has {len(name)}")
     return bytes((variant.self_verifying, variant.network, variant.f, variant.theta)) + name
+
+
+def variant_of(key: bytes) -> Variant | None:
+    """Return the variant of the register with this key, or None if a malevolent client or server has made it up."""
+    return _variants_with(key[2], key[3]).get(key[:VARIANT_BYTES])
+
+
+@lru_cache
+def _variants_with(f: int, theta: int) -> dict[bytes, Variant]:
+    return {key_of(one, b"x")[:VARIANT_BYTES]: one for one in possible_variants(f, theta, LISTED_BOUND_S)}
 
 
 def is_self_verifying(key: bytes) -> bool:

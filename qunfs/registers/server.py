@@ -1,6 +1,6 @@
 """The register server, the same for all variants.  For each register it keeps the record with the greatest timestamp.
 
-The caller must commit the table before it sends any reply.  Servers never communicate with each other.
+The caller must commit the table before it sends any reply.
 """
 
 from collections.abc import Container
@@ -51,6 +51,21 @@ class RegisterServer:
             self.table.put(key, record)
         return pack_reply(number, status)
 
+    def adopt(self, key: bytes, record: bytes) -> int:
+        """Store a record that comes from other servers, if it is newer, and return the status.
+
+        It counts against its writer's quota.  Signed records may use that twice: more than f liars can forge unsigned
+        ones in any writer's name, and those must not crowd them out.
+        """
+        held = self.table.record(key)
+        if record <= held:
+            return OK
+        quota = 2 * self._quota if is_self_verifying(key) else self._quota
+        status = self._room(writer_of(record), key, held, len(record), quota)
+        if status == OK:
+            self.table.put(key, record)
+        return status
+
     def _supersedes(self, key: bytes, record: bytes, held: bytes) -> bool:
         """Return whether ``record`` should replace the stored record ``held``.
 
@@ -66,10 +81,13 @@ class RegisterServer:
         """Return OK if the client may store a record of this length, and otherwise the status of the refusal."""
         if client not in self._writers:
             return READ_ONLY
+        return self._room(client, key, held, record_bytes, self._quota)
+
+    def _room(self, client: int, key: bytes, held: bytes, record_bytes: int, quota: int) -> int:
         if self.is_full and record_bytes > len(held):
             return DISK_FULL
         more = record_bytes - len(held) if held and _is_own(client, held) else cost(key, record_bytes)
-        return OVER_QUOTA if more > 0 and self.table.usage(client) + more > self._quota else OK
+        return OVER_QUOTA if more > 0 and self.table.usage(client) + more > quota else OK
 
 
 def _is_own(client: int, record: bytes) -> bool:

@@ -1,5 +1,6 @@
 """Durable storage for one server's registers, with each client's quota usage.  It uses rows with a write-ahead log."""
 
+from heapq import merge
 from typing import Final
 
 import msgpack
@@ -7,7 +8,7 @@ import msgpack
 from qunfs.protocol.model.errors import StorageError
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.store.interface import Rows, end_of
-from qunfs.registers.limits import ROW_OVERHEAD_BYTES
+from qunfs.registers.limits import PAGE_BYTES, ROW_OVERHEAD_BYTES
 from qunfs.registers.records import VARIANT_BYTES, writer_of
 
 FORMAT: Final = b"qunfs registers 1"
@@ -43,6 +44,25 @@ class Table:
     def record(self, key: bytes) -> bytes:
         """Return a register's record, or empty bytes if it was never written."""
         return self._get(_RECORD_ROW + key)
+
+    def page(self, after: bytes) -> tuple[list[tuple[bytes, bytes]], bool]:
+        """Return a page of the (key, record) rows that follow a key, and whether it is the last."""
+        start = _RECORD_ROW + after + b"\0"
+        end = end_of(_RECORD_ROW)
+        logged = sorted([row for row in self._unapplied.items() if start <= row[0] and row[0].startswith(_RECORD_ROW)])
+        applied = filter(self._is_current, self._rows.scan(start, end))
+        rows: list[tuple[bytes, bytes]] = []
+        size = 0
+        for row, record in merge(logged, applied):
+            if size >= PAGE_BYTES:
+                return rows, False
+            key = row[len(_RECORD_ROW) :]
+            rows.append((key, record))
+            size += len(key) + len(record)
+        return rows, True
+
+    def _is_current(self, row: tuple[bytes, bytes]) -> bool:
+        return row[0] not in self._unapplied
 
     def has_other_than(self, prefixes: tuple[bytes, ...]) -> bool:
         """Return whether any register has a name that starts with none of the ``prefixes``.

@@ -1,7 +1,16 @@
 """Choose, from a quorum's replies, the value that a read returns and the timestamp that a write must exceed."""
 
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
-from qunfs.registers.records import NEVER_WRITTEN, Verifier, has_its_value, is_signed, latest_time, time_of
+from qunfs.registers.records import (
+    NEVER_WRITTEN,
+    Verifier,
+    WriterRights,
+    has_its_value,
+    is_signed,
+    latest_time,
+    time_of,
+    writer_of,
+)
 from qunfs.registers.variants import Variant
 
 
@@ -16,7 +25,36 @@ def record_read(variant: Variant, key: bytes, records: list[bytes], verifier: Ve
             if record == NEVER_WRITTEN or (has_its_value(key, record) and _is_genuine(key, record, verifier, wall_ns)):
                 return record
         return None
-    others = variant.witnesses() - 1
+    return _newest_agreed(newest_first, variant.witnesses())
+
+
+def record_to_copy(
+    variant: Variant, key: bytes, records: list[bytes], verifier: Verifier, rights: WriterRights, wall_ns: int
+) -> tuple[bytes, bool]:
+    """Return the record that a copy of a register gets, or NEVER_WRITTEN, and whether readers will accept it.
+
+    A signed record that f+1 servers report is copied even if its writer's key or rights are gone.  Otherwise a register
+    that cannot be verified would turn into one that was never written.
+    """
+    sound = [record if _is_storable(key, record, rights, wall_ns) else NEVER_WRITTEN for record in records]
+    if variant.self_verifying:
+        allowed = [record if record and rights.allows(writer_of(record), key) else NEVER_WRITTEN for record in sound]
+        signed = record_read(variant, key, allowed, verifier, wall_ns)
+        if signed:
+            return signed, True
+    agreed = _newest_agreed(sorted(sound, reverse=True), variant.f + 1)
+    return agreed or NEVER_WRITTEN, not variant.self_verifying
+
+
+def _is_storable(key: bytes, record: bytes, rights: WriterRights, wall_ns: int) -> bool:
+    """Return whether some correct server could have accepted a record."""
+    if not record or not rights.has_existed(writer_of(record)):
+        return False
+    return time_of(record) <= _latest_anywhere(wall_ns) and has_its_value(key, record)
+
+
+def _newest_agreed(newest_first: list[bytes], witnesses: int) -> bytes | None:
+    others = witnesses - 1
     for place in range(len(newest_first) - others):
         if newest_first[place] == newest_first[place + others]:
             return newest_first[place]

@@ -11,6 +11,8 @@ value that has ``w`` *witnesses*, servers that report it.  Each ``n`` is the sma
 """
 
 import math
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import IntEnum
 
@@ -96,6 +98,23 @@ def all_variants(f: int, theta: int, bound_s: float) -> dict[str, Variant]:
     asynchronous = [a_dissemination(f), a_masking(f), u_dissemination(f), u_masking(f)]
     self_timed = [self_timed_dissemination(f, theta, bound_s), self_timed_masking(f, theta, bound_s)]
     return {variant.name: variant for variant in asynchronous + self_timed}
+
+
+def possible_variants(f: int, theta: int, bound_s: float) -> list[Variant]:
+    """Return those of the six variants that exist with these numbers."""
+    makers: list[Callable[[], Variant]] = [
+        lambda: a_dissemination(f),
+        lambda: a_masking(f),
+        lambda: u_dissemination(f),
+        lambda: u_masking(f),
+        lambda: self_timed_dissemination(f, theta, bound_s),
+        lambda: self_timed_masking(f, theta, bound_s),
+    ]
+    found = []
+    for make in makers:
+        with suppress(LocalError):
+            found.append(make())
+    return found
 
 
 def _checked(variant: Variant) -> Variant:

@@ -52,6 +52,7 @@ CASES = {
     "TOO_FEW_DISKS": {"replicas": {2: {"stage": "learning"}, 4: {"stage": "asking", "lacks_data": "empty"}}},
     "DATA_MISSING": {"replicas": {0: {"stage": "asking", "lacks_data": "older"}}},
     "REPLICA_DOWN": {"replicas": {0: None}},
+    "REGISTERS_MISSING": {"replicas": {0: {"lacks_registers": "copying"}}},
     "REPLICA_STARTING": {"replicas": {0: {"stage": "asking"}}},
     "REPLICA_REBUILDING": {"replicas": {0: {"stage": "learning"}}},
     "START_UNACKNOWLEDGED": {"replicas": {0: {"unnoted": True}}},

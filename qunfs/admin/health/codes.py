@@ -54,6 +54,7 @@ class Code(Enum):
     REPLICA_DOWN = WARNING, VOTES | METADATA, note("check the network, and its log")
     REPLICA_STARTING = WARNING, VOTES, note("start the other servers, or repair its links")
     REPLICA_REBUILDING = WARNING, VOTES | METADATA, Step(Do.REBUILD, "wait for it:")
+    REGISTERS_MISSING = WARNING, METADATA, note("start the other servers; if it stays, see its log")
     START_UNACKNOWLEDGED = WARNING, VOTES, note("repair its links, and do not restore its disk meanwhile")
     DISK_FULL = WARNING, VOTES, note("free space on its disk")
     DISK_SPACE_LOW = WARNING, NONE, note("free space on its disk before it is full")

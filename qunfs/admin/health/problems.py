@@ -170,10 +170,12 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
         )
         damage = f"{name} has damaged data in {counted(damaged, 'object')}"
         progress, outdated = replicas.progress(server, replica), f"{name} uses version {version}, not {latest}"
+        lacks_registers = replica.is_ready and replica.lacks_registers is not None
         rules = {
             "clock": (Code.CLOCK_WRONG, server in status.wrong_clocks, clocks.get(server, "")),
             "is learning its data from the others": (Code.REPLICA_REBUILDING, replica.is_rebuilding, progress),
             replicas.STARTING: (Code.REPLICA_STARTING, replica.is_starting and not replica.lacks_data, ""),
+            replicas.lack_of_registers(replica): (Code.REGISTERS_MISSING, lacks_registers, ""),
             _UNACKNOWLEDGED: (Code.START_UNACKNOWLEDGED, replica.is_unnoted, ""),
             "disk full": (Code.DISK_FULL, replica.is_full, ""),
             "disk nearly full": (Code.DISK_SPACE_LOW, replica.is_nearly_full and not replica.is_full, ""),

@@ -225,6 +225,13 @@ def beyond_rebuilding(status: ClusterStatus, empty: Iterable[int] = ()) -> list[
     return lacking if status.cluster.quorums.lacking(rest) else []
 
 
+def lack_of_registers(status: ReplicaStatus) -> str:
+    """Return a phrase for a replica that lacks registers."""
+    if status.lacks_registers == "failing":
+        return "cannot store its registers: free space, or move a damaged data/registers away"
+    return "is copying registers from the others"
+
+
 def progress(server: int, status: ReplicaStatus) -> str:
     """Return a progress line for a replica that is starting or rebuilding."""
     if status.lacks_data:

@@ -4,10 +4,10 @@
 
     contents/folders/STORE       the record of the folder with that store id (32 hexadecimal digits)
     mounts/NAME/folders/STORE    the same for a confined client, which may write only below ``mounts/NAME/``
-    mounts/NAME/folders          the index: that client's folders that may hold data, as registers cannot be listed
+    mounts/NAME/folders          the index: that client's folders that may hold data
 
-Each value is a JSON object.  A resize drops registers, and a change of the writer's keys invalidates them.  So a
-missing or invalid value only means "not known", and the next mount writes it again.
+Each value is a JSON object.  A change of the writer's keys invalidates it.  So a missing or invalid value only
+means "not known", and the next mount writes it again.
 
 The functions wait while too few servers answer, and may raise QunfsError.
 """

@@ -4,6 +4,7 @@ Any client can name blocks that never existed.  This record tells gc that a miss
 Servers let only admin clients write it.
 """
 
+import json
 from contextlib import suppress
 from typing import Final, NamedTuple
 
@@ -13,6 +14,7 @@ from qunfs.cluster.model import is_keeper
 from qunfs.maintenance.upkeep import notices
 from qunfs.maintenance.upkeep.server_group import BlockServerGroup
 from qunfs.protocol.model.errors import QunfsError
+from qunfs.registers.records import SIGNATURE_BYTES
 
 LOAD: Final = "load"
 LOSS: Final = "loss"
@@ -31,7 +33,7 @@ class Record(NamedTuple):
 
 UNREAD: Final = Record(LOSS)
 NOT_CARRIED: Final = Record("resize")
-"""The record at the new servers of a resize until one is written, so that no failure of the resize can clear it."""
+"""The record at the new servers of a resize until they have one, so that no failure of the resize hides a loss."""
 
 
 async def read(registers: Registers) -> Record:
@@ -43,6 +45,16 @@ async def read(registers: Registers) -> Record:
             return Record(notice["cause"], notice["at"])
         return Record(UNVERIFIED)
     return UNREAD
+
+
+def is_cleared(name: bytes, value: bytes) -> bool:
+    """Return whether a register is this record, and says that nothing is missing.  The signature is not checked."""
+    if name != _REGISTER.encode():
+        return False
+    try:
+        return bool(json.loads(value[SIGNATURE_BYTES:])["cause"] == "")
+    except (ValueError, TypeError, KeyError, RecursionError):
+        return False
 
 
 async def cause_at(registers: Registers, holders: BlockServerGroup) -> str:

@@ -53,7 +53,7 @@ async def read(registers: Registers, job: str) -> JobRecord | None:
 async def current(registers: Registers, job: str, client: str) -> JobRecord:
     """Return a job's scheduling record.  If there is none, create one that counts the job's interval from now.
 
-    A resize copies no records, so the first scrub at the new servers is due at once.
+    A resize leaves the scrub's record behind, so the first scrub at the new servers is due at once.
     """
     ago_s = period_s(registers.cluster, job) if job == "scrub" and registers.cluster.server_set > 1 else 0
     record = await read(registers, job) or JobRecord(int(max(0, time.time() - ago_s)))

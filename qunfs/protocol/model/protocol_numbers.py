@@ -12,6 +12,8 @@ OLDEST: Final = 17
 """The oldest protocol that this release speaks, which is the previous release's newest."""
 CONTENT_VERSIONS: Final = 18
 """The first protocol in which a commit sets the version of a file's local contents."""
+REGISTER_LISTINGS: Final = 18
+"""The first protocol in which servers list their registers."""
 FIRST: Final = 12
 """The protocol of a cluster.toml that specifies none.  Operations encode it as version 1."""
 PROTOCOL_END: Final = 1 << 16

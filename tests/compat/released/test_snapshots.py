@@ -84,7 +84,7 @@ def test_a_snapshot_is_restored_whole(old):
 def test_the_resized_cluster_can_be_resized_again(old):
     before = cluster.load(old.directory)
     assert (before.server_set, before.n, before.resize) == (2, 4, None)
-    done("resize", old.directory, "-b", 0, "-t", 0, "--drop-registers")
+    done("resize", old.directory, "-b", 0, "-t", 0)
     after = cluster.load(old.directory)
     assert after.server_set > before.server_set
     assert (after.n, after.resize) == (1, None)

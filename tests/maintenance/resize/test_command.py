@@ -24,6 +24,7 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.ids import COUNTER_TYPE
 from qunfs.protocol.model.operation import NO_ARGUMENT, Call
 from qunfs.protocol.model.quorum import threshold
+from qunfs.registers.variants import a_masking
 from tests.maintenance.resize.commands import killed_when, running
 from tests.support.clusters import ASYNC, mounted
 from tests.support.commands import reported
@@ -223,7 +224,7 @@ def test_no_force_brings_a_cancelled_resize_back(tmp_path):
         assert "HEALTHY" in said("status", c, "--check", "--timeout", 60)
 
 
-def test_users_objects_move_and_their_registers_need_consent(tmp_path):
+def test_users_objects_and_registers_move(tmp_path):
     made = api.create_cluster(tmp_path / "c", b=0)
 
     async def use():
@@ -231,14 +232,19 @@ def test_users_objects_move_and_their_registers_need_consent(tmp_path):
             await client.call(append, "books", "first")
             async with api.open_registers(made) as registers:
                 await registers.write("mine", b"value")
-            refusal = await trio.to_thread.run_sync(lambda: said("resize", made.directory, "-t", 1, code=1))
-            assert "--drop-registers" in refusal
-            assert cluster.load(made.directory) == made
-            await trio.to_thread.run_sync(killed_when, "begun", made.directory, "-t", 1, "--drop-registers")
+            await trio.to_thread.run_sync(killed_when, "begun", made.directory, "-t", 1)
             async with api.open_registers(cluster.load(made.directory)) as registers:
-                with pytest.raises(api.OperationRefused, match="a resize is under way"):
-                    await registers.write("mine", b"would be lost")
+                await registers.write("late", b"during the resize")
+            await trio.to_thread.run_sync(done, "resize", made.directory)
+            async with api.open_registers(cluster.load(made.directory)) as registers:
+                assert [await registers.read(name) for name in ("mine", "late")] == [b"value", b"during the resize"]
+            async with api.open_registers(cluster.load(made.directory), a_masking(1)) as registers:
+                await registers.write("wide", b"needs four servers")
+            refusal = await trio.to_thread.run_sync(lambda: said("resize", made.directory, "-t", 0, code=1))
+            assert "--drop-registers" in refusal
             await trio.to_thread.run_sync(done, "resize", made.directory, "--drop-registers")
+            async with api.open_registers(cluster.load(made.directory)) as registers:
+                assert await registers.read("mine") == b"value"
             await client.call(append, "books", "second")
             return await client.call(contents, "books")
 

@@ -6,7 +6,7 @@ from qunfs.admin import contents
 from qunfs.admin.health import probe
 from qunfs.client.blocks import tree
 from qunfs.client.blocks.client import BlockClient
-from qunfs.cluster import Cluster
+from qunfs.cluster import Cluster, register_rights
 from qunfs.maintenance.scan.object_lists import Census
 from qunfs.maintenance.snapshots import scrubbing
 from qunfs.maintenance.upkeep import _missing_blocks, garbage_collection, pushing, server_group
@@ -14,7 +14,6 @@ from qunfs.maintenance.upkeep.inventory import BlockInventory
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.scrubbing import Scrub
 from qunfs.maintenance.upkeep.server_group import BlockServerGroup
-from qunfs.server import registers as register_service
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -218,7 +217,7 @@ def short_blocks_have_arrived() -> None:
 )
 def any_client_records_losses() -> None:
     """Any client can stop gc."""
-    returns(register_service._owners, {})
+    returns(register_rights._owners, {})
 
 
 @mutant("index blocks are fetched first", WHERE, LOADED, quick=False)

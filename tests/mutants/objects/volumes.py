@@ -2,6 +2,7 @@
 
 from dataclasses import replace as changed
 
+from qunfs.cluster import register_rights
 from qunfs.nfs import types
 from qunfs.objects import (
     dump_loading,
@@ -21,7 +22,6 @@ from qunfs.protocol.model.operation import FINAL_KEY
 from qunfs.protocol.replica import admission
 from qunfs.protocol.replica.queries import Reader
 from qunfs.protocol.replica.state_machine import Replica
-from qunfs.server import registers
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 from tests.mutants.replica._arguments import Altered
@@ -215,4 +215,4 @@ def changed_attributes_lose_their_volume() -> None:
 @mutant("only its own registers", WHERE, "tests/protocol/adversaries/test_confinement.py")
 def confined_clients_write_all_registers() -> None:
     """A confined client overwrites the status records of upkeep."""
-    returns(registers._confined_prefixes, {})
+    returns(register_rights._confined_prefixes, {})

@@ -14,6 +14,7 @@ from qunfs.api.own_types.execution import TOKEN_BYTES, CallArgument, CallOutcome
 from qunfs.api.own_types.values import packed, unpacked
 from qunfs.net.blocks import messages as blocks
 from qunfs.net.blocks.names import name_of
+from qunfs.net.tls import Peer
 from qunfs.nfs.calls import changes_of
 from qunfs.nfs.types import sattr3
 from qunfs.objects import REGISTRY
@@ -329,6 +330,8 @@ def _register_cases(made):
         registers.pack_store(1, key, record): UNCONFINED,
         registers.pack_store(1, own, new_record(own, 1, client.index, b"value", Keys(client.index))): OPEN,
         registers.pack_reply(1, registers.OK): NO_CLIENT,
+        registers.pack_list(b""): OPEN,
+        registers.pack_page(registers.Page(b"", [], True, True)): NO_CLIENT,
     }
     kinds = {kind for kind in range(256) if registers.is_about_registers(bytes([kind]))}
     assert {payload[0] for payload in table} == kinds, "state a rule for each register request"
@@ -338,12 +341,12 @@ def _register_cases(made):
     def is_served(payload, volume):
         service = RegisterService(replace(made, clients=(replace(client, volume=volume),)), 0, "async")
         try:
-            reply = service._reply(client.index, payload, 0.0, WALL_ORIGIN_NS)
+            reply = service._reply_to(Peer("client", client.index), payload, 0.0, WALL_ORIGIN_NS)
         except MalformedMessage:
             return False
         finally:
             service.close()
-        return registers.parse_reply_untrusted(reply)[1] == registers.OK
+        return reply[0] == registers.PAGE or registers.parse_reply_untrusted(reply)[1] == registers.OK
 
     for payload, rule in table.items():
         yield f"register request {payload[0]}", rule, partial(is_served, payload)

@@ -1,0 +1,38 @@
+"""Which clients may write which registers, apart from their ``rights``."""
+
+from typing import Final
+
+from qunfs.cluster.model import Cluster, is_keeper
+from qunfs.registers.records import VARIANT_BYTES
+
+OWN_PREFIXES: Final = (b"mounts/", b"upkeep/", b"contents/")
+"""Name prefixes of the registers that qunfs itself writes."""
+
+
+def _confined_prefixes(cluster: Cluster) -> dict[int, bytes]:
+    """Map each confined client to the prefix of the only registers that it may write: its mounts' status records."""
+    return {client.index: f"mounts/{client.name}/".encode() for client in cluster.clients if client.volume}
+
+
+def _owners(cluster: Cluster) -> dict[bytes, set[int]]:
+    """Map registers to their only writers: each client's proofs against servers, and the record that holds gc back."""
+    proofs = {f"mounts/{client.name}/proofs".encode(): {client.index} for client in cluster.clients}
+    return proofs | {b"contents/missing": {client.index for client in cluster.clients if is_keeper(client)}}
+
+
+class RegisterRights:
+    """The limits that one version of cluster.toml puts on the names that clients write."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._confined = _confined_prefixes(cluster)
+        self._owners = _owners(cluster)
+        self._highest = cluster.highest_index
+
+    def has_existed(self, client: int) -> bool:
+        """Return whether some client has, or has had, this number."""
+        return client <= self._highest
+
+    def allows(self, client: int, key: bytes) -> bool:
+        """Return whether a client may write the register with this key."""
+        name = key[VARIANT_BYTES:]
+        return name.startswith(self._confined.get(client, b"")) and client in self._owners.get(name, {client})

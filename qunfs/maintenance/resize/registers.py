@@ -1,0 +1,94 @@
+"""Copy the registers to the new servers of a resize (docs/internals/resize.md, "A pass")."""
+
+import re
+from collections import Counter
+from contextlib import suppress
+from typing import Final
+
+from qunfs.base.formatting import counted
+from qunfs.client.driver.register_copies import RegisterCopies, StoredRegister
+from qunfs.cluster import Cluster
+from qunfs.cluster.register_rights import OWN_PREFIXES
+from qunfs.cluster.signatures import ClientSignatures
+from qunfs.maintenance.upkeep import _missing_blocks
+from qunfs.protocol.model.errors import LocalError
+from qunfs.registers.records import key_of, new_record, time_of
+from qunfs.registers.variants import u_dissemination
+
+_OF_OLD_SERVERS: Final = re.compile(
+    rb"contents/scrubbed|upkeep/(scrub|scrub-position|\w+-progress)|mounts/[^/]+/(\d+|proofs)"
+)
+"""The records of qunfs that describe the old servers, and would be wrong about the new ones."""
+
+
+def _stays_behind(one: StoredRegister) -> bool:
+    if one.is_valid and _missing_blocks.is_cleared(one.name, one.value):
+        return True  # It must count as set until the old block servers have been asked for their losses.
+    return _OF_OLD_SERVERS.fullmatch(one.name) is not None
+
+
+class RegisterMover:
+    """One pass over the old servers' registers.  ``new`` is the cluster with the new servers and all clients."""
+
+    def __init__(self, old: Cluster, new: Cluster, is_final: bool) -> None:
+        self._new = new
+        self._is_final = is_final
+        self._old_default = u_dissemination(old.t)
+        self._new_default = u_dissemination(new.t)
+        self._signers: dict[int, ClientSignatures | None] = {}
+        self._lost: Counter[str] = Counter()
+
+    async def copy(self, old: RegisterCopies, new: RegisterCopies) -> None:
+        """Copy every register that the new servers can hold.  Raises LocalError."""
+        while (page := await old.next_page()) is not None:
+            rows = [row for one in page if not _stays_behind(one) for row in self._rows_of(one)]
+            if rows and (refused := await new.store(rows)):
+                self._lost["the new servers refuse, because a disk is full or the writer is over its quota"] += len(
+                    refused
+                )
+
+    def losses(self) -> list[str]:
+        """Describe the registers that were not copied."""
+        return [f"{counted(count, 'register')} that {why}" for why, count in self._lost.items()]
+
+    def _rows_of(self, one: StoredRegister) -> list[tuple[bytes, bytes]]:
+        """Return the (key, record) pairs that the new servers get for a register.
+
+        The default variant depends on t.  A program may have named it or not, so a register goes to both variants.
+        """
+        rows = []
+        is_own = one.name.startswith(OWN_PREFIXES)
+        changes_variant = one.variant == self._old_default != self._new_default
+        if changes_variant:
+            key = key_of(self._new_default, one.name)
+            record = self._signed_anew(one, key) if one.is_valid else one.record
+            if record is None and not is_own:
+                self._lost["must be signed anew, which needs the keys of a client that may write"] += 1
+            # Only the last value is copied, because another signer may change the order of concurrent writes.
+            if record is not None and self._is_final:
+                rows.append((key, record))
+        if one.variant.n <= self._new.n and not (changes_variant and is_own):
+            rows.append((key_of(one.variant, one.name), one.record))
+        elif not (changes_variant or is_own):
+            self._lost[f"need {one.variant.n} servers ({one.variant.name} with f={one.variant.f})"] += 1
+        return rows
+
+    def _signed_anew(self, one: StoredRegister, key: bytes) -> bytes | None:
+        """Sign a value for another key: as its writer if its keys are here, or else as an unconfined client."""
+        for writer in (one.writer, *(client.index for client in self._new.clients if not client.volume)):
+            if signer := self._signer(writer):
+                return new_record(key, time_of(one.record), writer, one.value, signer)
+        return None
+
+    def _signer(self, writer: int) -> ClientSignatures | None:
+        if writer not in self._signers:
+            self._signers[writer] = None
+            for client in self._new.clients:
+                if client.index == writer and client.rights == "rw":
+                    with suppress(LocalError):
+                        signer = ClientSignatures(self._new, client.name)
+                        signature = signer.sign(b"")
+                        signer.forget()
+                        if signer.verifies(writer, b"", signature):  # The key file may be from before a rotation.
+                            self._signers[writer] = signer
+        return self._signers[writer]

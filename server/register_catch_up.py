@@ -1,0 +1,155 @@
+"""Copy from the other servers the registers that this one lacks (docs/internals/registers.md, "Catching up").
+
+Every start begins a pass over the peers' listings.  A server that knows that it has lost registers answers no client
+about them until a pass has ended.
+"""
+
+import logging
+import math
+from typing import Final
+
+from qunfs.cluster import Cluster
+from qunfs.net.connection import Connection
+from qunfs.protocol.model.protocol_numbers import REGISTER_LISTINGS
+from qunfs.protocol.replica.startup import is_unused
+from qunfs.protocol.store.versions import VersionStore
+from qunfs.registers.listing import Listing
+from qunfs.registers.messages import Page, parse_page_untrusted
+from qunfs.registers.variants import u_dissemination
+from qunfs.server.registers import RegisterService
+
+log = logging.getLogger("qunfs.server")
+
+_NOTE: Final = b"registers"
+"""Key of the note, in the replica's database, that tells missing registers from none."""
+_NONE: Final = b"none"
+_KEPT: Final = b"kept"
+_LOST: Final = b"lost"
+_AFTER_FAILURE_S: Final = 5.0
+_RETRY_FIRST_S: Final = 2.0
+_RETRY_MAX_S: Final = 600.0
+"""Maximum pause between passes.  It is long because a liar that never lists can make them repeat for ever."""
+
+
+class RegisterCatchUp:
+    """The passes of one replica process over its peers' registers.  It tells ``registers`` what they may answer."""
+
+    def __init__(self, cluster: Cluster, server: int, store: VersionStore, registers: RegisterService) -> None:
+        self._others: Final = [other for other in range(cluster.n) if other != server]
+        self._usual: Final = u_dissemination(cluster.t)
+        self._server: Final = server
+        self._store: Final = store
+        self._registers: Final = registers
+        self._peers: Final[dict[int, list[Connection]]] = {other: [] for other in self._others}
+        self._listing: Listing | None = None
+        self._is_behind = False
+        """True if the running pass has found a record that this server lacked."""
+        self._is_unused = True
+        self._note = store.note(_NOTE) or _NONE
+        self.due = -math.inf
+        """The time from which :meth:`step` has work to do."""
+        self._retry_s = _RETRY_FIRST_S
+        registers.is_whole = False
+        registers.on_open = self._note_kept
+        if self._note == _NONE and registers.has_files():
+            self._set_note(_KEPT)
+        self.check_files()
+
+    def status(self, now: float) -> dict[str, str]:
+        """Return the status field of a server that lacks registers, or nothing."""
+        if self._registers.is_failing(now):
+            return {"lacks_registers": "failing"}
+        return {"lacks_registers": "copying"} if self._is_behind or not self._registers.is_whole else {}
+
+    def check_files(self) -> None:
+        """Notice if the registers' files are gone."""
+        if self._note == _KEPT and not self._registers.has_files():
+            log.warning("the registers of server %d are gone, and are copied from the other servers", self._server)
+            self._registers.close()
+            self.note_loss()
+
+    def note_loss(self) -> None:
+        """Record, with the store's next commit, that registers may be missing."""
+        self._set_note(_LOST)
+        self._registers.is_whole = False
+        self.begin_anew()
+
+    def begin_anew(self) -> None:
+        """Begin another pass at the next step."""
+        self._listing = None
+        self.due = -math.inf
+
+    def connected(self, connection: Connection) -> None:
+        """Handle a new connection to a peer."""
+        if connection.peer.index in self._peers:
+            self._peers[connection.peer.index].append(connection)
+            if self._listing is not None:
+                self._listing.set_reachable(connection.peer.index, True)
+
+    def closed(self, connection: Connection) -> None:
+        """Forget a connection to a peer."""
+        if connection.peer.index in self._peers:
+            self._peers[connection.peer.index].remove(connection)
+
+    def receive(self, connection: Connection, payload: bytes) -> None:
+        """Record a peer's page for the next step.  Raises MalformedMessage."""
+        page = parse_page_untrusted(payload)
+        if self._listing is not None:
+            self._listing.note(connection.peer.index, page)
+
+    def step(self, now: float, wall_ns: int, lacks_data: bool) -> None:
+        """Advance the pass.  ``lacks_data`` means that the replica has found its disk empty or old, and waits."""
+        self._is_unused = self._is_unused and is_unused(self._store)
+        if self._is_unused or lacks_data:  # Only the replica's handshake tells a new server from a lost disk.
+            self._registers.is_whole = False
+            self.begin_anew()
+            return
+        self._registers.is_whole = self._note != _LOST
+        if self._listing is None:
+            self._store.commit()  # Otherwise a crash could leave a partial copy that passes for whole.
+            self._listing = Listing(self._others, self._usual)
+        listing = self._listing
+        self._pass_over_old_releases(listing)
+        copied = self._registers.adopt(listing.take(now), now, wall_ns)
+        if copied is None:
+            self._listing = None
+            self.due = now + _AFTER_FAILURE_S
+            return
+        self._is_behind = self._is_behind or copied > 0
+        if listing.is_done():
+            self._finish(listing, now)
+        for server, payload in listing.requests(now):
+            for connection in self._peers[server][:1]:
+                connection.send(payload)
+
+    def _pass_over_old_releases(self, listing: Listing) -> None:
+        """Count a peer that cannot list as having no registers.  Another pass follows the end of the upgrade."""
+        for server, connections in self._peers.items():
+            if connections and connections[0].newest_protocol < REGISTER_LISTINGS:
+                listing.note(server, Page(b"", [], True, True))
+
+    def _finish(self, listing: Listing, now: float) -> None:
+        coverage = listing.coverage()
+        has_gaps = self._note == _LOST or self._registers.coverage is not None
+        repeats = has_gaps and coverage.heard != coverage.asked
+        self._registers.coverage = coverage if repeats else None
+        if self._note == _LOST:
+            self._set_note(_KEPT if self._registers.has_files() else _NONE)
+            self._store.commit()
+            log.info("server %d has the registers of the other servers", self._server)
+        self._registers.is_whole = True
+        self._is_behind = False
+        self._listing = None
+        self.due = math.inf
+        if repeats:
+            self.due = now + self._retry_s
+            self._retry_s = min(_RETRY_MAX_S, 2 * self._retry_s)
+
+    def _note_kept(self) -> None:
+        if self._note == _NONE:
+            self._set_note(_KEPT)
+            self._store.commit()
+
+    def _set_note(self, note: bytes) -> None:
+        self._note = note
+        self._store.set_note(_NOTE, note)
