@@ -39,13 +39,14 @@ from qunfs.maintenance.fsck.findings import FINDINGS_MAX
 from qunfs.maintenance.fsck.removed_objects import end_nameless
 from qunfs.maintenance.scan.histories import PATIENCE_S
 from qunfs.maintenance.snapshots import schedule
-from qunfs.maintenance.snapshots.catalog import SKEW_NS, Snapshot
+from qunfs.maintenance.snapshots.catalog import Snapshot
 from qunfs.maintenance.snapshots.pinning import SnapshotPinner
 from qunfs.maintenance.snapshots.schedule import period_of
 from qunfs.maintenance.snapshots.scrubbing import scrub_all
 from qunfs.maintenance.snapshots.taking import WHY_INCONSISTENT, SnapshotCreator, SnapshotResult
 from qunfs.maintenance.upkeep import job_records
 from qunfs.maintenance.upkeep.garbage_collection import collect
+from qunfs.maintenance.upkeep.job_clock import SKEW_NS
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.schedule import JobRecord, keeper_here
 from qunfs.maintenance.upkeep.server_group import left_out_lines

@@ -55,6 +55,7 @@ CREATE TRIGGER IF NOT EXISTS lengthened AFTER INSERT ON blocks BEGIN
         ON CONFLICT (segment) DO UPDATE SET reach = max(reach, excluded.reach);
 END;
 CREATE TABLE IF NOT EXISTS losses (name BLOB PRIMARY KEY, at) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS clock AS SELECT 0 AS run_ns;
 COMMIT;
 """  # noqa: S608 - built from constants
 _SAVE: Final = """INSERT INTO blocks VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (name)
@@ -84,7 +85,7 @@ def is_damage(error: sqlite3.DatabaseError) -> bool:
 
 
 class IndexEntry(NamedTuple):
-    """An index entry: a block's log record, the time of its last PUT, and the time of its garbage mark or 0."""
+    """An index entry: a block's log record, and the run times of its last PUT and its garbage mark or 0."""
 
     record: Record
     put_ns: int
@@ -98,6 +99,8 @@ class Index:
         self._db = open_database(directory / FILE_NAME, _SCHEMA)
         self.end: int = self._db.execute("SELECT place FROM indexed").fetchone()[0]
         """Log position up to which records are indexed."""
+        self.saved_ns: Final[int] = self._db.execute("SELECT run_ns FROM clock").fetchone()[0]
+        """The run time that was stored when the index was opened, or 0."""
 
     def find(self, name: bytes) -> IndexEntry | None:
         """Return a block's entry, or None if it is not indexed."""
@@ -121,11 +124,15 @@ class Index:
         """Return whether a segment has no blocks left."""
         return self._db.execute("SELECT 1 FROM segments WHERE segment = ? AND blocks", (segment,)).fetchone() is None
 
-    def save(self, entries: Iterable[IndexEntry], end: int) -> None:
-        """Insert or update entries, and record that the log is indexed up to position ``end``."""
+    def save(self, entries: Iterable[IndexEntry], end: int, now_ns: int) -> None:
+        """Insert or update entries, and record that the log is indexed up to position ``end``.
+
+        The run time ``now_ns`` is saved with them, so that none lies in the future after a restart.
+        """
         with self._db:
             self._db.executemany(_SAVE, [(*entry.record, entry.put_ns, entry.condemned_ns) for entry in entries])
             self._db.execute("UPDATE indexed SET place = ?", (end,))
+            self._db.execute("UPDATE clock SET run_ns = ?", (now_ns,))
         self.end = end
 
     def delete(self, records: Iterable[Record]) -> None:

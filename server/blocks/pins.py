@@ -1,6 +1,9 @@
 """A block server's database of pinned blocks and its snapshot catalog (docs/internals/snapshots.md).
 
 Unlike the index, these cannot be rebuilt from the log, so they have their own database.
+
+The end of a pin or row (``until``) and ``now_ns`` are run times.  All other times are dates, because operators name
+dates when they drop snapshots.
 """
 
 import contextlib
@@ -29,10 +32,11 @@ CREATE TABLE IF NOT EXISTS pins (name BLOB PRIMARY KEY, since, until) WITHOUT RO
 CREATE TABLE IF NOT EXISTS catalog (head BLOB, client, is_copy, at, until, PRIMARY KEY (head, client)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS retained (name BLOB PRIMARY KEY, at) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS dropped AS SELECT 0 AS version;
+CREATE TABLE IF NOT EXISTS clock AS SELECT 0 AS run_ns;
 COMMIT;
 """
 _EXTEND: Final = """INSERT INTO pins VALUES (?1, ?2, ?3) ON CONFLICT (name)
-    DO UPDATE SET until = ?3, since = iif(until < ?2, ?2, since) WHERE until < ?3"""
+    DO UPDATE SET until = ?3, since = iif(until < ?4, ?2, since) WHERE until < ?3"""
 _CARRY: Final = """INSERT INTO pins VALUES (?1, ?2, ?3) ON CONFLICT (name)
     DO UPDATE SET since = min(since, ?2), until = max(until, ?3)"""
 _ENTER: Final = """INSERT INTO catalog
@@ -61,6 +65,13 @@ class Pins:
             self._db = open_database(self._path, _SCHEMA)
             self.dropped: int = self._db.execute("SELECT version FROM dropped").fetchone()[0]
             """Version of the cluster.toml that ordered the last drop of snapshots, or 0."""
+            self.saved_ns: Final[int] = self._db.execute("SELECT run_ns FROM clock").fetchone()[0]
+            """The run time that was stored when the database was opened, or 0."""
+
+    def save_clock(self, now_ns: int) -> None:
+        """Store the run time."""
+        with self._transaction():
+            self._db.execute("UPDATE clock SET run_ns = ?", (now_ns,))
 
     def until(self, name: bytes) -> int:
         """Return when a block's pin ends, or 0 if it has none."""
@@ -68,16 +79,16 @@ class Pins:
             row = self._db.execute("SELECT until FROM pins WHERE name = ?", (name,)).fetchone()
         return row[0] if row else 0
 
-    def extend(self, names: Iterable[bytes], now_ns: int, until_ns: int) -> None:
+    def extend(self, names: Iterable[bytes], date_ns: int, now_ns: int, until_ns: int) -> None:
         """Pin blocks until at least ``until_ns``."""
         with self._transaction():
-            self._db.executemany(_EXTEND, [(name, now_ns, until_ns) for name in sorted(names)])
+            self._db.executemany(_EXTEND, [(name, date_ns, until_ns, now_ns) for name in sorted(names)])
 
-    def retain(self, names: Iterable[bytes], now_ns: int) -> None:
+    def retain(self, names: Iterable[bytes], date_ns: int) -> None:
         """Exempt blocks from any drop of the oldest snapshots that is already being prepared."""
         upsert = "INSERT INTO retained VALUES (?1, ?2) ON CONFLICT (name) DO UPDATE SET at = max(at, ?2)"
         with self._transaction():
-            self._db.executemany(upsert, [(name, now_ns) for name in sorted(names)])
+            self._db.executemany(upsert, [(name, date_ns) for name in sorted(names)])
 
     def of(self, name: bytes, now_ns: int) -> tuple[int, int]:
         """Return the start and end times of a block's pin, or two zeros if it is not pinned."""
@@ -96,14 +107,14 @@ class Pins:
             self._db.executemany("DELETE FROM pins WHERE name = ?", [(name,) for name in deleted])
             self._db.executemany("DELETE FROM retained WHERE name = ?", [(name,) for name in deleted])
 
-    def enter(self, row: CatalogRow) -> bool:
+    def enter(self, row: CatalogRow, now_ns: int) -> bool:
         """Add a catalog row, and return False if the client may not have another.
 
         A snapshot that is already in the catalog keeps its original time.
         """
         counting = "SELECT count(*), total(client = ?1), total(client = ?1 AND head = ?2) FROM catalog"
         with self._transaction():
-            self._db.execute("DELETE FROM catalog WHERE until < ?", (row.at_ns,))
+            self._db.execute("DELETE FROM catalog WHERE until < ?", (now_ns,))
             total, own, is_there = self._db.execute(counting, (row.client, row.head)).fetchone()
             if not is_there and not has_room(own, total):
                 return False

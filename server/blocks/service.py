@@ -81,6 +81,7 @@ class BlockService:
         self.reactor.poll(0 if has_work else max(0, min(LOOK_S, self._sync_at - time.monotonic())))
         if not self._answerer.store.require_in_place() and directory_tracking.has_moved(self._cluster.run_directory):
             raise LocalError(f"{self._cluster.directory} was moved, and will be reopened at its new place")
+        self._answerer.store.tick()
         self._reload_cluster()
         spent_s: dict[Peer, float] = {}
         for connection in list(self._waiting):

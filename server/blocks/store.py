@@ -3,6 +3,8 @@
 A PUT writes only to the log.  The index is updated in batches, so startup reads only the tail of the log.  There is no
 clean shutdown: every start is a recovery.  To *condemn* a block is to mark it as garbage, and to *pardon* it is to
 remove the mark.
+
+PUTs, marks and the ends of pins are stored as run times.  The store's methods take and return dates, and convert them.
 """
 
 import contextlib
@@ -37,6 +39,7 @@ from qunfs.server.blocks.index import Index, IndexEntry
 from qunfs.server.blocks.log import SEGMENT_BYTES, SUFFIX, Log, Record, footprint
 from qunfs.server.blocks.losses import LostDataRecord
 from qunfs.server.blocks.pins import Pins
+from qunfs.server.blocks.run_clock import RunClock, Uptime
 
 log = logging.getLogger("qunfs.blocks")
 
@@ -53,6 +56,7 @@ OVERDRAFT_BYTES: Final[dict[int, int]] = {
 
 _SEGMENTS_PER_CHECK: Final = 512
 """Number of segment files that one health query checks, in rotation.  That takes about 3 ms."""
+_SAVE_CLOCK_NS: Final = 60 * 10**9
 _DATABASES: Final = (index.FILE_NAME, pins.FILE_NAME)
 
 T = TypeVar("T")
@@ -91,19 +95,25 @@ class BlockStore:
     """
 
     def __init__(
-        self, directory: Path, identity: bytes, durable: bool = True, clock: Callable[[], int] = time.time_ns
+        self,
+        directory: Path,
+        identity: bytes,
+        durable: bool = True,
+        date: Callable[[], int] = time.time_ns,
+        uptime: Callable[[], int] | None = None,
     ) -> None:
         """Open or create the store, and recover its log.  ``identity`` identifies the cluster."""
         self.reserve_bytes = 0
         self.quotas: dict[int, int] = {}
         """Map from client number to this server's share of that client's quota."""
-        self._directory, self._clock, self._opened_ns = directory, clock, clock()
+        self._directory = directory
+        self._date = date
         self._folder = folder = DataDirectory(directory, identity)
         self._opened = directory.stat()
         missing = [name for name in _DATABASES if folder.lacks(name)]
         self._log = Log(directory, folder.secret, durable)
         self._index = self._retry_without_ballast(lambda: Index(directory))
-        self.losses: Final = LostDataRecord(self._index, clock)
+        self.losses: Final = LostDataRecord(self._index, date)
         for name in missing:
             self.losses.note(f"{directory / name} was lost")
         try:
@@ -112,6 +122,10 @@ class BlockStore:
             self._index.close()
             raise
         self._retry_without_ballast(folder.upgrade)
+        self._clock = RunClock(max(self._index.saved_ns, self._pins.saved_ns), date, uptime or Uptime())
+        self._opened_ns = self._saved_ns = self._clock.now()
+        if not self._pins.saved_ns:
+            self._save_clock()
         self._recent: dict[bytes, IndexEntry] = {}
         self.change_log = ChangeLog(NAME_BYTES)
         self._owes_pardon = False
@@ -216,12 +230,12 @@ class BlockStore:
         if (notice := self._directory / LOSS_NOTICE).exists():
             self.losses.note(f"the replica is rebuilt, so {self._directory} may lack blocks", level=logging.WARNING)
             notice.unlink()
-        return StoreHealth(self._clock(), self.losses.count(), self._pins.dropped)
+        return StoreHealth(self._date(), self.losses.count(), self._pins.dropped)
 
     def usage(self) -> Usage:
         """Return the space used, in total and by client, and the space left."""
         charged = {owner: self._charged(owner, self.quotas.get(owner, 0)) for owner in map(abs, +self._bytes)}
-        return Usage(self._clock(), self._blocks, self._bytes.total(), *self._disk_space(), charged)
+        return Usage(self._date(), self._blocks, self._bytes.total(), *self._disk_space(), charged)
 
     def left(self, owner: int, disk_bytes: int) -> SpaceNotice:
         """Return how much more a client may store, given its quota and ``disk_bytes`` of available disk space."""
@@ -240,12 +254,13 @@ class BlockStore:
     def page(self, after: bytes) -> list[Listed]:
         """Return the next page of blocks in name order, starting after the name ``after``."""
         self._catch_up()
-        return self._index.page(after)
+        return [one._replace(condemned_ns=self._clock.to_date(one.condemned_ns)) for one in self._index.page(after)]
 
     def condemn(self, names: Sequence[bytes], began_ns: int) -> set[bytes]:
         """Mark blocks as garbage unless they were put since ``began_ns``.  Return the newly marked names."""
-        now, entries = self._clock(), self._entries(names)
-        if now < began_ns:  # The clock was set back, so new PUTs look old, and a new mark would too.
+        began_ns = self._clock.from_date(began_ns)
+        now, entries = self._clock.now(), self._entries(names)
+        if now < began_ns:  # The date was set back, so new PUTs would look old.
             return set()
         self._reset_future_times(entries, now)
         return self._mark([entry for entry in entries if may_condemn(entry, began_ns, self._opened_ns)], now)
@@ -273,9 +288,12 @@ class BlockStore:
 
     def delete(self, names: Sequence[bytes], before_ns: int) -> set[bytes]:
         """Delete the blocks that were marked before ``before_ns`` and are not pinned.  Return their names."""
+        before_ns = self._clock.from_date(before_ns)
         due = [entry.record for entry in self._entries(names) if may_delete(entry, before_ns)]
         records = [record for record in due if not self._is_kept(record.name, before_ns)]
         deleted = {record.name for record in records}
+        if records:  # Otherwise a restart could bring back an expired snapshot without its blocks.
+            self._save_clock()
         # Erase the data first, so that after a crash the blocks are still listed and get deleted again.
         self._retry_without_ballast(lambda: self._log.erase(records))
         self._retry_without_ballast(lambda: self._index.delete(records))
@@ -298,11 +316,12 @@ class BlockStore:
         The missing blocks are protected from deletion until the client's next PIN, so it can put and pin them without a
         race.
         """
+        until_ns = self._clock.from_date(until_ns)
         self._folder.require(*_DATABASES)
         here = {entry.record.name for entry in self._entries(names) if self._is_here(entry)}
-        self._retry_without_ballast(lambda: self._pins.extend(here, self._clock(), until_ns))
+        self._retry_without_ballast(lambda: self._pins.extend(here, self._date(), self._clock.now(), until_ns))
         if retain:
-            self._retry_without_ballast(lambda: self._pins.retain(names, self._clock()))
+            self._retry_without_ballast(lambda: self._pins.retain(names, self._date()))
         self._awaited[client] = set(names) - here
         for name in here:
             self.change_log.note(name)
@@ -310,7 +329,7 @@ class BlockStore:
 
     def is_pinned(self, name: bytes) -> bool:
         """Return whether a block has an unexpired pin."""
-        return self._pins.until(name) >= self._clock()
+        return self._pins.until(name) >= self._clock.now()
 
     def enter(self, head: bytes, until_ns: int, client: int, dropped: int, is_copy: bool = False) -> bool:
         """Add a snapshot to the catalog, and return whether that succeeded.
@@ -318,20 +337,22 @@ class BlockStore:
         Its header block, ``head``, must be pinned here until ``until_ns``.  ``dropped`` must identify the last order to
         drop snapshots that was applied here, because a newer order may have ended some of the snapshot's pins.
         """
-        if dropped != self._pins.dropped or not self._clock() <= until_ns <= self._pins.until(head):
+        until_ns = self._clock.from_date(until_ns)
+        if dropped != self._pins.dropped or not self._clock.now() <= until_ns <= self._pins.until(head):
             return False
-        return self._retry_without_ballast(
-            lambda: self._pins.enter(CatalogRow(head, client, is_copy, self._clock(), until_ns))
-        )
+        row = CatalogRow(head, client, is_copy, self._date(), until_ns)
+        return self._retry_without_ballast(lambda: self._pins.enter(row, self._clock.now()))
 
     def catalog(self) -> list[CatalogRow]:
         """Return the catalog rows of the snapshots that have not expired."""
-        return self._pins.catalog(self._clock())
+        rows = self._pins.catalog(self._clock.now())
+        return [row._replace(until_ns=self._clock.to_date(row.until_ns)) for row in rows]
 
     def drop(self, since_ns: int, version: int) -> None:
         """Drop the snapshots taken since ``since_ns``, unless this version of cluster.toml was already applied."""
         if version > self._pins.dropped:
-            self._retry_without_ballast(lambda: self._pins.drop(since_ns, version, self._clock()))
+            self._retry_without_ballast(lambda: self._pins.drop(since_ns, version, self._clock.now()))
+            self._save_clock()  # The pins end now, and a restart must not bring them back.
             log.warning("the snapshots since %s are dropped", time.ctime(since_ns // 10**9))
 
     def drop_oldest(self, before_ns: int, version: int, began_ns: int) -> None:
@@ -340,7 +361,8 @@ class BlockStore:
         Do nothing if the order in this ``version`` of cluster.toml was already applied.
         """
         if version > self._pins.dropped:
-            self._retry_without_ballast(lambda: self._pins.drop_oldest(before_ns, version, began_ns, self._clock()))
+            self._retry_without_ballast(lambda: self._pins.drop_oldest(before_ns, version, began_ns, self._clock.now()))
+            self._save_clock()
             log.warning("the snapshots before %s are dropped", time.ctime(before_ns // 10**9))
 
     def news(self, cursor: bytes) -> ChangeFeedPage:
@@ -349,7 +371,7 @@ class BlockStore:
         def listing(after: bytes) -> list[bytes]:
             return [self._change_row(listed.name) for listed in self.page(after)]
 
-        return self.change_log.news(cursor, self._clock(), listing, self._change_row)
+        return self.change_log.news(cursor, self._date(), listing, self._change_row)
 
     def carry(self, promises: Mapping[bytes, BlockMetadata]) -> set[bytes]:
         """Import blocks' owners, pins and garbage marks during a resize.  Return the names that are stored here.
@@ -362,22 +384,29 @@ class BlockStore:
         for name, entry in here.items():
             record = entry.record._replace(owner=promises[name].owner or entry.record.owner)
             if (
-                carried := IndexEntry(record, entry.put_ns, self._clock() if promises[name].is_condemned else 0)
+                carried := IndexEntry(record, entry.put_ns, self._clock.now() if promises[name].is_condemned else 0)
             ) != entry:
                 changed.append(carried)
         self._save(changed)
         self._count()
-        if pinned := [(name, *promises[name][1:3]) for name in sorted(here) if promises[name].until_ns]:
+        ends = {name: self._clock.from_date(promises[name].until_ns) for name in sorted(here)}
+        if pinned := [(name, promises[name].since_ns, until_ns) for name, until_ns in ends.items() if until_ns]:
             self._retry_without_ballast(lambda: self._pins.carry(pinned))
         return set(here)
 
     def carry_row(self, row: CatalogRow) -> bool:
         """Import a catalog row during a resize, keeping its client and times.  Return whether it was accepted."""
-        return self._retry_without_ballast(lambda: self._pins.enter(row))
+        row = row._replace(until_ns=self._clock.from_date(row.until_ns))
+        return self._retry_without_ballast(lambda: self._pins.enter(row, self._clock.now()))
 
     def now(self) -> int:
-        """Return the time by the store's clock."""
-        return self._clock()
+        """Return the date."""
+        return self._date()
+
+    def tick(self) -> None:
+        """Keep the run clock going, and save it once a minute.  Call this every few seconds."""
+        if self._clock.now() >= self._saved_ns + _SAVE_CLOCK_NS:
+            self._save_clock()
 
     def close(self) -> None:
         """Close the files without flushing anything, as if the process had been killed."""
@@ -385,8 +414,16 @@ class BlockStore:
         self._pins.close()
         self._log.close()
 
+    def _save_clock(self) -> None:
+        self._saved_ns = self._clock.now()
+        # If the disk is full, a restart sets the clock back further, which only keeps blocks for longer.
+        with contextlib.suppress(sqlite3.OperationalError):
+            self._pins.save_clock(self._saved_ns)
+
     def _change_row(self, name: bytes) -> bytes:
-        entry, pin = self._find(name), self._pins.of(name, self._clock())
+        entry = self._find(name)
+        since_ns, until_ns = self._pins.of(name, self._clock.now())
+        pin = (since_ns, self._clock.to_date(until_ns))
         return b"" if entry is None else name + PROMISE.pack(abs(entry.record.owner), *pin, entry.condemned_ns > 0)
 
     def _is_here(self, entry: IndexEntry) -> bool:
@@ -402,7 +439,7 @@ class BlockStore:
     def _is_kept(self, name: bytes, before_ns: int) -> bool:
         """Return whether a block is protected from deletion: it is pinned, or was missing at some client's last PIN."""
         is_awaited = any(name in names for names in self._awaited.values())
-        return is_awaited or is_spared(self._pins.until(name), before_ns, self._clock())
+        return is_awaited or is_spared(self._pins.until(name), before_ns, self._clock.now())
 
     def _check_some_segments(self) -> None:
         """Check the next segment files in rotation, and all of them if one has lost data.
@@ -478,7 +515,7 @@ class BlockStore:
         return self._recent.get(name) or self._index.find(name)
 
     def _add(self, record: Record) -> None:
-        self._recent[record.name] = IndexEntry(record, self._clock())
+        self._recent[record.name] = IndexEntry(record, self._clock.now())
         self._blocks += 1
         self._bytes[record.owner] += footprint(record.size)
 
@@ -492,14 +529,14 @@ class BlockStore:
             self._bytes[record.owner] -= footprint(record.size)
             self._bytes[owner] += footprint(record.size)
             record = record._replace(owner=owner)
-        self._recent[record.name] = IndexEntry(record, self._clock())
+        self._recent[record.name] = IndexEntry(record, self._clock.now())
         self._owes_pardon |= bool(entry.condemned_ns)
         self.losses.forget([record.name])
 
     def _reset_future_times(self, entries: list[IndexEntry], now: int) -> None:
         """Reset PUT times and garbage marks that lie in the future.
 
-        Times from a clock that was years ahead would otherwise keep garbage for years.
+        An earlier release may have stored them under a wrong date, and they would keep garbage until then.
         """
         self._opened_ns = min(self._opened_ns, now)
         early = [entry for entry in entries if max(entry.put_ns, entry.condemned_ns) > now]
@@ -532,7 +569,7 @@ class BlockStore:
 
     def _save(self, entries: Collection[IndexEntry]) -> None:
         if entries:
-            self._retry_without_ballast(lambda: self._index.save(entries, self._log.end))
+            self._retry_without_ballast(lambda: self._index.save(entries, self._log.end, self._clock.now()))
             self._allocate_ballast()
 
     def _disk_space(self, kept: int = 0) -> tuple[int, int]:

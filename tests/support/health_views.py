@@ -20,7 +20,7 @@ from qunfs.maintenance.upkeep.schedule import JobRecord
 from qunfs.net.blocks.messages import CatalogRow, Usage
 
 NOW, DAY = 4_000_000_000, 86400
-FULL = Usage(0, 0, 0, 0, 1 << 40, {})
+FULL = Usage(NOW * 10**9, 0, 0, 0, 1 << 40, {})
 SNAPSHOT = CatalogRow(bytes(32), 1, False, NOW * 10**9, (NOW + DAY) * 10**9)
 
 
@@ -88,6 +88,9 @@ CASES = {
     "UPKEEP_FAILED": {"records": PublishedRecords(True, upkeep={"gc": JobRecord(NOW, failures=1)})},
     "UPKEEP_LATE": {"records": PublishedRecords(True, upkeep={"gc": JobRecord(NOW - 4 * DAY)})},
     "SNAPSHOT_MISSED": {"blocks": everywhere(catalog=[])},
+    "SNAPSHOTS_EXPIRING": {
+        "blocks": everywhere(catalog=[SNAPSHOT._replace(at_ns=(NOW - 7200) * 10**9, until_ns=(NOW + 60) * 10**9)])
+    },
     "SNAPSHOT_INCONSISTENT": {
         "inconsistent_snapshot": CatalogEntry(SNAPSHOT.at_ns, SNAPSHOT.head, SNAPSHOT.until_ns, (1,))
     },

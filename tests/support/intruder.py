@@ -60,6 +60,9 @@ class Servers:
         self.disconnected: set[int] = set()
         """Jobs wait for these servers and take them back, unlike those that are ``down``, which only do not answer."""
         self.behind_ns = [0] * cluster.n
+        """Lowering this lets time pass at a server."""
+        self.wrong_ns = [0] * cluster.n
+        """This changes only a server's date."""
         self.before: Callable[[str, int, Request], Awaitable[None]] | None = None
         """This is awaited before each request, with the client and the server."""
         self.core: QuClient | None = None
@@ -113,11 +116,18 @@ class Servers:
 
     def _open(self, server: int) -> RequestHandler:
         self.folder(server).mkdir(parents=True, exist_ok=True)
+
+        def uptime() -> int:
+            return time.monotonic_ns() - self.behind_ns[server]
+
+        def date() -> int:
+            return time.time_ns() - self.behind_ns[server] + self.wrong_ns[server]
+
         with pytest.MonkeyPatch.context() as patch:  # Nothing here has to outlast a crash.
             for module in (index, pins):
                 patch.setattr(module, "_SCHEMA", module._SCHEMA.replace("synchronous = FULL", "synchronous = OFF"))
             patch.setattr(os, "fsync", lambda _: None)
-            store = BlockStore(self.folder(server), bytes(32), False, lambda: time.time_ns() - self.behind_ns[server])
+            store = BlockStore(self.folder(server), bytes(32), False, date, uptime)
         answerer = RequestHandler(store, self.cluster.quorums)
         answerer.follow(self.cluster, server)
         store.reserve_bytes = 0

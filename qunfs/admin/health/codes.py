@@ -151,6 +151,7 @@ class Code(Enum):
     MOUNT_KILLED = NOTICE, NONE, note("unmount it, and mount again")
     MOUNT_WAITING = NOTICE, NONE, note("bring back the servers that it waits for")
     MOUNT_EXPIRED = NOTICE, NONE, note("unmount it, and choose another snapshot")
+    SNAPSHOTS_EXPIRING = NOTICE, NONE, note("prolong it if you need it"), Step(Do.TAKE_SNAPSHOT, "run:", joint=OR)
     SNAPSHOT_INCONSISTENT = NOTICE, NONE, Step(Do.TAKE_SNAPSHOT, "run:")
     UPDATES_REFUSED = NOTICE, NONE, note("see the mount's log")
 

@@ -36,7 +36,7 @@ from qunfs.client.driver.timeouts import ROUND_TRIPS, move_on_if_stalled
 from qunfs.cluster import Cluster, load
 from qunfs.host import disks, mounts
 from qunfs.host.serve_options import _Cause, _last_failure
-from qunfs.maintenance.snapshots.catalog import SKEW_NS, CatalogEntry, parse_head_untrusted
+from qunfs.maintenance.snapshots.catalog import CatalogEntry, parse_head_untrusted
 from qunfs.maintenance.snapshots.schedule import JOB as SNAPSHOT
 from qunfs.maintenance.upkeep import (
     _missing_blocks,
@@ -47,6 +47,7 @@ from qunfs.maintenance.upkeep import (
     notices,
     scrubbing,
 )
+from qunfs.maintenance.upkeep.job_clock import SKEW_NS
 from qunfs.maintenance.upkeep.schedule import JOBS, jobs_on
 from qunfs.net.blocks import messages
 from qunfs.net.tls import TlsIdentity

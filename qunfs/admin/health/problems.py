@@ -15,9 +15,9 @@ from qunfs.base._steps import OR, Do, Step, Steps, note
 from qunfs.base.formatting import counted, named
 from qunfs.host.mounts import EXPIRED, REFUSED
 from qunfs.maintenance.scan import namespace_loss
-from qunfs.maintenance.snapshots.catalog import SKEW_NS
-from qunfs.maintenance.snapshots.schedule import is_missed
+from qunfs.maintenance.snapshots.schedule import is_last_expiring, is_missed
 from qunfs.maintenance.upkeep import _missing_blocks
+from qunfs.maintenance.upkeep.job_clock import SKEW_NS
 from qunfs.maintenance.upkeep.schedule import period_s
 from qunfs.maintenance.upkeep.scrubbing import WITHHOLDS
 from qunfs.maintenance.upkeep.shortage import is_out_of_quota, shortage_of
@@ -347,3 +347,7 @@ def _of_upkeep(view: ClusterView) -> Iterator[Problem]:
         if is_missed(view.cluster, newest_s, now, up_s):
             since = f"since {date(newest_s)}" if newest_s else "by the schedule"
             yield Problem(Code.SNAPSHOT_MISSED, None, f"no snapshot has been taken {since}")
+        last = max(snapshots, key=lambda one: one.until_ns, default=None)
+        if last and is_last_expiring(view.cluster, last, newest_s, now):
+            text = f"no snapshot will be left when {last.id} expires at {date(last.until_ns // 10**9)}"
+            yield Problem(Code.SNAPSHOTS_EXPIRING, None, text)

@@ -11,7 +11,7 @@ from qunfs.base.formatting import counted
 from qunfs.client.vfs.lost_folders import KnownFolder
 from qunfs.cluster import Client, Cluster
 from qunfs.host.mounts import MountRecord
-from qunfs.maintenance.snapshots.catalog import CatalogEntry, believed
+from qunfs.maintenance.snapshots.catalog import CatalogEntry, believed, redated
 from qunfs.maintenance.upkeep.notices import Notice
 from qunfs.maintenance.upkeep.schedule import JobRecord
 from qunfs.net.blocks.messages import CatalogRow, Usage
@@ -120,7 +120,11 @@ class ClusterView:
 
     def snapshots(self) -> list[CatalogEntry] | None:
         """Return the snapshots, oldest first, or None if too few block servers have answered."""
-        catalogs = {server: one.catalog for server, one in self.blocks.items() if one.catalog is not None}
+        catalogs = {
+            server: redated(one.catalog, one.usage.now_ns, int(self.now * 1e9))
+            for server, one in self.blocks.items()
+            if one.catalog is not None and one.usage is not None
+        }
         return believed(self.cluster.b, catalogs) if len(catalogs) >= self.cluster.n - self.cluster.t else None
 
     def _may_accept_loss(self, server: int) -> bool:

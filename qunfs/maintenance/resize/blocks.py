@@ -6,7 +6,6 @@ includes blocks that no file refers to yet, and blocks that only a dump refers t
 
 import errno
 import sqlite3
-import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -21,6 +20,7 @@ from qunfs.client.blocks.encryption import ContentsCipher, Damaged
 from qunfs.maintenance.mirror.change_feed import ChangeFeedReader
 from qunfs.maintenance.scan.throttle import Throttle
 from qunfs.maintenance.snapshots.catalog import ID_DIGITS, Catalog, CatalogEntry
+from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.server_group import READ_TOGETHER, BlockCopies, BlockServerGroup
 from qunfs.net.blocks import placing
 from qunfs.net.blocks.messages import NAMES_MAX, NEWS_ROW_BYTES, PROMISE, BlockMetadata, CatalogRow, Status
@@ -72,6 +72,7 @@ class BlockMover:
         self._unread: dict[int, str] = {}
         """Map from each failed old server to its error.  Such a server may have held the last copy of a block."""
         self._is_last = False
+        self._clock = JobClock()
 
     def close(self) -> None:
         self._db.close()
@@ -107,6 +108,7 @@ class BlockMover:
         old.blocks.fail_fast()
         is_first = not self._began_ns
         if is_first:
+            await self._listings(old)  # This checks the old servers' date before any pin is copied.
             await self._new.each(self._read_clock)
         await self.listener.listen(ask, patience_s, rests)
         pace, done = Throttle(rests), 0
@@ -126,17 +128,31 @@ class BlockMover:
         return done
 
     async def _read_clock(self, server: int) -> None:
-        self._began_ns[server] = (await self._new.blocks.condition(server)).now_ns
+        now_ns = (await self._new.blocks.condition(server)).now_ns
+        self._clock.require_same(now_ns)
+        self._began_ns[server] = now_ns
+
+    async def _listings(self, old: BlockServerGroup) -> list[CatalogEntry]:
+        """Return the old servers' snapshots.  Raise LocalError if the dates of their pins would be misread."""
+        catalog = Catalog(old, self._seal)
+        listings = await catalog.listings()
+        try:
+            self._clock.require_same(catalog.now_ns)
+        except OSError as error:
+            raise LocalError(f"the old set of block servers cannot be copied: {error}") from error
+        return listings
 
     async def _require_no_loss(self, is_first: bool, server: int) -> None:
-        """Raise OSError if a new server has lost blocks.
+        """Raise OSError if a new server has lost blocks, or may have misread the dates of pins.
 
         The first pass of a run checks every block, so it first clears the server's record of losses from before the
         run.
         """
         if is_first and server in self._began_ns:
             await self._new.blocks.scrubbed(server, self._began_ns[server])
-        if (await self._new.blocks.condition(server)).losses:
+        condition = await self._new.blocks.condition(server)
+        self._clock.require_same(condition.now_ns)
+        if condition.losses:
             raise OSError("it has lost blocks that were copied to it")
 
     def _take_listed(self, server: int, rows: bytes) -> None:
@@ -232,7 +248,7 @@ class BlockMover:
         reports = by_server.values()
         owner, votes = Counter(one.owner for one in reports).most_common(1)[0]
         pins = sorted((one for one in reports if one.until_ns > 0), key=lambda one: one.until_ns, reverse=True)
-        latest_ns = time.time_ns() + int(self._new.blocks.cluster.times.keep_max_s * 1e9)
+        latest_ns = self._clock.now() + int(self._new.blocks.cluster.times.keep_max_s * 1e9)
         ends = [one.until_ns if place >= self._b else min(one.until_ns, latest_ns) for place, one in enumerate(pins)]
         since_ns = min((one.since_ns for one in pins), default=0)
         is_condemned = sum(one.is_condemned for one in reports) > self._b
@@ -240,7 +256,7 @@ class BlockMover:
 
     async def _copy_catalog(self, old: BlockServerGroup) -> None:
         """Copy the snapshot catalog to the new servers, with each snapshot's clients, time and expiry date."""
-        listings = await Catalog(old, self._seal).listings()
+        listings = await self._listings(old)
         own = old.blocks.cluster.client().index
 
         async def enter(server: int) -> None:

@@ -15,6 +15,7 @@ from qunfs.base.formatting import counted, moment_text
 from qunfs.client.blocks.encryption import ContentsCipher, Damaged
 from qunfs.maintenance.snapshots.table import DEPTH_MAX, SnapshotReader
 from qunfs.maintenance.upkeep import notices
+from qunfs.maintenance.upkeep.job_clock import SKEW_NS
 from qunfs.maintenance.upkeep.server_group import READ_TOGETHER, BlockServerGroup
 from qunfs.net.blocks.messages import CatalogRow
 from qunfs.objects.fsck_methods import ASIDE
@@ -27,8 +28,6 @@ _ID: Final = re.compile(f"[0-9a-fA-F]{{{ID_DIGITS},64}}")
 _PREFIX_MIN: Final = 4
 _LABEL_MAX: Final = 100
 _NAMED_MAX: Final = 5
-SKEW_NS: Final = 600 * 10**9
-"""Allowed clock skew.  A snapshot whose time is further ahead than this counts as dated in the future."""
 
 
 class SnapshotHeader(NamedTuple):
@@ -112,7 +111,7 @@ class Snapshot(NamedTuple):
 
     @property
     def until_ns(self) -> int:
-        """Expiry time according to the servers.  Any admin client can extend it beyond the date in the header block."""
+        """Expiry date according to the servers, if they keep running.  Any admin client can extend it."""
         return self.listing.until_ns
 
     @property
@@ -127,6 +126,13 @@ class Snapshot(NamedTuple):
 
     def __str__(self) -> str:
         return str(self.listing)
+
+
+def redated(rows: Sequence[CatalogRow], server_ns: int, now_ns: int) -> list[CatalogRow]:
+    """Return the rows of a server whose date is ``server_ns``, with the same time left from the date ``now_ns``."""
+    if abs(now_ns - server_ns) <= SKEW_NS:
+        return list(rows)
+    return [row._replace(until_ns=row.until_ns - server_ns + now_ns) for row in rows]
 
 
 def believed(b: int, catalogs: Mapping[int, Sequence[CatalogRow]]) -> list[CatalogEntry]:
@@ -182,11 +188,16 @@ class Catalog:
     async def listings(self) -> list[CatalogEntry]:
         """Fetch the servers' catalogs, and return the snapshots that more than b of them list, oldest first."""
         rows: dict[int, list[CatalogRow]] = {}
-        clocks: list[int] = []
+        dates: dict[int, int] = {}
 
         async def ask(server: int) -> None:
-            rows[server] = await self._holders.blocks.catalog(server)
-            clocks.append((await self._holders.blocks.usage(server)).now_ns)
+            before_ns = (await self._holders.blocks.usage(server)).now_ns
+            listed = await self._holders.blocks.catalog(server)
+            date_ns = (await self._holders.blocks.usage(server)).now_ns
+            if abs(date_ns - before_ns) > SKEW_NS:
+                raise OSError("its clock was just set: try again")
+            rows[server] = listed
+            dates[server] = date_ns
 
         await self._holders.each(ask)
         if not rows:
@@ -194,8 +205,38 @@ class Catalog:
                 "no block server answers; qunfs contents serve runs them without replicas; to start all: qunfs up DIR"
             )
         self._holders.require_enough()
-        self.rows, self.now_ns = rows, median_low(clocks)
-        return believed(self._holders.quorums.b, rows)
+        self.now_ns = median_low(dates.values())
+        self.rows = {server: redated(rows[server], dates[server], self.now_ns) for server in rows}
+        listings = believed(self._holders.quorums.b, self.rows)
+        outlived = await self._outlived(listings)
+        return [one for one in listings if one.name not in outlived]
+
+    async def _outlived(self, listings: Sequence[CatalogEntry]) -> set[bytes]:
+        """Return the heads of the snapshots that have expired at all but a few servers, which were down for a while.
+
+        The other servers may have deleted the blocks.  At most 2t servers lack a snapshot that has not expired: t have
+        missed it, and t are faulty.  If more have lost their data, what is left of the snapshot stays listed.
+        """
+        heads = {server: {row.head for row in rows} for server, rows in self.rows.items()}
+
+        def is_rare(name: bytes) -> bool:
+            return sum(name not in listed for listed in heads.values()) > 2 * self._holders.quorums.t
+
+        rare = [one.name for one in listings if is_rare(one.name)]
+        overdue = []
+        for start in range(0, len(rare), READ_TOGETHER):
+            for copies in await self._holders.read(rare[start : start + READ_TOGETHER]):
+                head = self._head_in(copies.sealed)
+                if head and head.until_ns < self.now_ns:
+                    overdue.append(copies.name)
+
+        async def ignore_if_damaged(server: int) -> None:
+            if (await self._holders.blocks.condition(server)).losses:
+                heads.pop(server, None)
+
+        if overdue:
+            await self._holders.each(ignore_if_damaged)
+        return set(filter(is_rare, overdue))
 
     async def future_ns(self) -> int:
         """Return the time of the newest snapshot that is dated in the future, or 0."""
@@ -253,6 +294,10 @@ class Catalog:
         if misdated:
             warn(f"warning: {counted(len(misdated), 'older snapshot')} dated in the future left out of {LATEST!r}")
         listed = [one for one in listed if one not in misdated]
+        # A snapshot that was taken while the date was behind seems older than those before it, but names the newest.
+        later = [one.listing for one in found if listed and one.head.after_ns == listed[-1].at_ns]
+        if later and before_s is None:
+            listed = [one for one in listed if one <= later[-1]]
         # After a break-in, the good snapshots often come from a removed client too.  So a user who gives a time in the
         # past may select such a snapshot.
         has_time = before_s is not None and before_s * 1e9 <= self.now_ns
@@ -262,7 +307,7 @@ class Catalog:
             named = "; ".join(f"{one} ({self._doubt(one) or 'not in doubt'})" for one in candidates)
             remedy = f"give an id, such as: {named}" if named else "there is no older one"
             raise LocalError(f"{LATEST!r} is in doubt, since snapshot {listed[-1]} {doubt}; {remedy}")
-        return [one for one in found if one.listing not in misdated]
+        return [one for one in found if one.listing not in misdated and (not listed or one.listing <= listed[-1])]
 
     def _is_future(self, listing: CatalogEntry) -> bool:
         return listing.at_ns > self.now_ns + SKEW_NS

@@ -8,7 +8,7 @@ from typing import Final
 
 from qunfs.cluster import FILE_NAME
 from qunfs.cluster.times import time_text
-from qunfs.maintenance.upkeep.garbage_collection import require_right_clock
+from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.server_group import BlockCopies, BlockServerGroup
 from qunfs.net.blocks import placing
 from qunfs.net.blocks.messages import StoreHealth
@@ -35,6 +35,8 @@ class SnapshotPinner:
         self.conditions: Final[dict[int, StoreHealth]] = {}
         self._drop_version = holders.blocks.cluster.snapshots.drop_version
         self._short: set[bytes] = set()
+        self.clock = JobClock()
+        """The clock of the dates that are passed to this object.  Servers with another date are excluded."""
 
     async def begin(self) -> None:
         """Fetch each server's status.  A server that drops snapshots after this call will refuse :meth:`enter`."""
@@ -54,7 +56,7 @@ class SnapshotPinner:
             raise LocalError(f"block servers keep a snapshot for {time_text(keep_max_s)} at most; {remedy}")
 
         async def ask(server: int) -> None:
-            require_right_clock((condition := await self._blocks.condition(server)).now_ns)
+            self.clock.require_same((condition := await self._blocks.condition(server)).now_ns)
             self.conditions[server] = condition
 
         await self._holders.each(ask)
@@ -81,7 +83,7 @@ class SnapshotPinner:
     async def _admit(self, server: int) -> None:
         """Fetch the status of a server that was away at the start.  Raise OSError if it cannot take part."""
         if server not in self.conditions:
-            require_right_clock((condition := await self._blocks.condition(server)).now_ns)
+            self.clock.require_same((condition := await self._blocks.condition(server)).now_ns)
             if condition.dropped != self._drop_version:
                 raise OSError(f"its {FILE_NAME} and this machine's differ in which snapshots are dropped")
             self.conditions[server] = condition
@@ -97,11 +99,7 @@ class SnapshotPinner:
 
         async def ask(server: int, share: list[bytes]) -> None:
             await self._admit(server)
-            try:
-                pinned = await self._blocks.pin(server, share, until_ns, self._retain)
-            except PermissionError:  # A server also forbids a date that is beyond keep_max by its own clock.
-                require_right_clock((await self._blocks.condition(server)).now_ns)
-                raise
+            pinned = await self._pin_at(server, share, until_ns, self._retain)
             for name, has in zip(share, pinned, strict=True):
                 if has:
                     found[name].add(server)
@@ -114,6 +112,25 @@ class SnapshotPinner:
             await self._holders.each(lambda server: ask(server, sorted(self._short)))
         self._holders.require_enough()
         return [BlockCopies(name, found[name]) for name in names]
+
+    async def _pin_at(self, server: int, names: Sequence[bytes], until_ns: int, retain: bool = False) -> list[bool]:
+        """Pin blocks at one server.  Raise OSError if its date has changed, since the pins may then be too short."""
+        try:
+            pinned = await self._blocks.pin(server, names, until_ns, retain)
+        except PermissionError:  # A server also forbids a date that is beyond keep_max by its own clock.
+            await self._require_same_date(server)
+            raise
+        await self._require_same_date(server)
+        return pinned
+
+    async def _require_same_date(self, server: int) -> None:
+        self.clock.require_same((await self._blocks.usage(server)).now_ns)
+
+    async def follow_servers(self, date_ns: int) -> None:
+        """Go by the servers' present date, ``date_ns``, and not by this machine's.  Exclude those that have another."""
+        self.clock = JobClock(date_ns)
+        await self._holders.each(self._require_same_date)
+        self._holders.require_enough()
 
     def is_safe(self, copies: BlockCopies) -> bool:
         """Return whether more than t servers have pinned a block, so that at least one of them is not faulty."""
@@ -130,11 +147,12 @@ class SnapshotPinner:
             if server not in at:
                 return
             await self._admit(server)
-            if await self._blocks.pin(server, [name], until_ns) != [True]:
+            if await self._pin_at(server, [name], until_ns) != [True]:
                 await self._blocks.put_to(server, {name: sealed})
-                await self._blocks.pin(server, [name], until_ns)
+                await self._pin_at(server, [name], until_ns)
             if not await self._blocks.enter(server, name, until_ns, self.conditions[server].dropped, is_copy):
                 refusing.add(server)
+            await self._require_same_date(server)
 
         await self._holders.each(ask, allowed_s=1.0)
         return refusing

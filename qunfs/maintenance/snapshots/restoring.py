@@ -6,7 +6,6 @@ Throughout, ``old`` refers to the snapshot and ``live`` to the current file syst
 """
 
 import stat
-import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
@@ -15,6 +14,7 @@ from typing import Final, NamedTuple
 import trio
 from blake3 import blake3
 
+from qunfs.client.driver.wall_clock import WALL
 from qunfs.maintenance.dump.lines import ObjectMetadata
 from qunfs.maintenance.mirror.namespace import is_local
 from qunfs.maintenance.scan.walk import SUPERUSER
@@ -34,6 +34,7 @@ from qunfs.maintenance.snapshots.tree_diff import (
     path_text,
 )
 from qunfs.maintenance.snapshots.volume_check import check_volumes
+from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.scrubbing import Scrub
 from qunfs.net.blocks.messages import NAMES_MAX
@@ -122,13 +123,15 @@ class PinCheck:
     def __init__(self, catalog: Catalog, snapshot: Snapshot, grace_s: float) -> None:
         self._catalog, self._snapshot, self._for_ns = catalog, snapshot, min(_CONFIRMED_S, grace_s / 8) * 1e9
         self._at_ns, self._lock = 0, trio.Lock()
+        self._clock = JobClock(catalog.now_ns)
 
     async def lately(self) -> int:
         """Return a recent time at which the snapshot was listed.  Raise LocalError if it expired or was dropped."""
         async with self._lock:
-            if (now := time.time_ns()) - self._at_ns > self._for_ns:
+            now = WALL.now()
+            if not 0 <= now - self._at_ns <= self._for_ns:
                 listed = [listing.name for listing in await self._catalog.listings()]
-                if self._snapshot.listing.name not in listed or now > self._snapshot.until_ns:
+                if self._snapshot.listing.name not in listed or self._clock.now() > self._snapshot.until_ns:
                     raise LocalError(f"snapshot {self._snapshot.id} has expired or was dropped; restore another one")
                 self._at_ns = now
             return self._at_ns

@@ -1,6 +1,5 @@
 """Extend a snapshot's expiry date, or prepare to drop the oldest snapshots (docs/internals/snapshots.md)."""
 
-import time
 from collections.abc import Container
 
 from qunfs.maintenance.snapshots.catalog import Catalog, Snapshot
@@ -19,7 +18,7 @@ async def prolong(survey: ReferenceScan, snapshot: Snapshot, keep_s: float) -> t
     """
     holders, name = survey.holders, snapshot.listing.name
     keeper, keep_max_s = await _begin(holders, keep_s), holders.blocks.cluster.times.keep_max_s
-    until_ns = max(snapshot.until_ns, (now_ns := time.time_ns()) + int(keep_s * 1e9))
+    until_ns = max(snapshot.until_ns, (now_ns := keeper.clock.now()) + int(keep_s * 1e9))
     longer = snapshot._replace(listing=snapshot.listing._replace(until_ns=until_ns))
     done = await pin_snapshots(survey, keeper, [longer])
     (head,) = await holders.read([name])

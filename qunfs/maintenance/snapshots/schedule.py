@@ -5,12 +5,13 @@ from collections.abc import Sequence
 from typing import Final
 
 from qunfs.cluster import Cluster
-from qunfs.maintenance.snapshots.catalog import Snapshot
+from qunfs.maintenance.snapshots.catalog import CatalogEntry, Snapshot
 from qunfs.maintenance.upkeep import schedule as upkeep
 
 JOB: Final = "snapshot"
 _MISSED_PERIODS: Final = 3
 _FIRST_WITHIN_S: Final = 3600.0
+_EXPIRING_S: Final = 2 * 86400.0
 
 
 def period_s(cluster: Cluster) -> float:
@@ -43,6 +44,18 @@ def due_keep_s(cluster: Cluster, own: Sequence[Snapshot], now: float) -> float:
 def changed_at(cluster: Cluster) -> float:
     """Return the modification time of the local cluster.toml.  The schedule has applied at least since then."""
     return 0.0 if cluster.stamp is None else cluster.stamp[-1] / 1e9
+
+
+def is_last_expiring(cluster: Cluster, last: CatalogEntry, newest_s: float, now: float) -> bool:
+    """Return whether ``last``, the snapshot that is kept longest, expires soon and no schedule is replacing it.
+
+    Soon means within two days, and within the last third of its lifetime.
+    """
+    every_s = period_s(cluster)
+    if math.isfinite(every_s) and now < newest_s + every_s:
+        return False
+    lifetime_s = abs(last.until_ns - last.at_ns) / 1e9
+    return last.until_ns / 1e9 - now < min(_EXPIRING_S, lifetime_s / 3)
 
 
 def is_missed(cluster: Cluster, newest_s: float, now: float, up_s: float) -> bool:

@@ -4,7 +4,6 @@ This is how a new or emptied block server gets its blocks, pins and catalog rows
 """
 
 import sqlite3
-import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
@@ -18,6 +17,7 @@ from qunfs.maintenance.snapshots.catalog import Catalog, Snapshot
 from qunfs.maintenance.snapshots.pinning import SnapshotPinner, pin_margin_s
 from qunfs.maintenance.snapshots.table import ID_BYTES, parse_node_untrusted
 from qunfs.maintenance.upkeep import _missing_blocks
+from qunfs.maintenance.upkeep.job_clock import SKEW_NS
 from qunfs.maintenance.upkeep.job_progress import ScrubPosition, save_undecryptable, undecryptable
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.scrubbing import Scrub, ScrubResult
@@ -28,7 +28,6 @@ from qunfs.net.blocks.names import HOLE
 from qunfs.objects.contents import is_root
 from qunfs.objects.state import ROOT_ROW
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.server.blocks.pins import has_room
 
 OWN_ROWS: Final = KEPT_MAX
@@ -37,8 +36,6 @@ OWN_ROWS: Final = KEPT_MAX
 Otherwise, copies of forged snapshots could use up the rows that the client needs for scheduled ones.
 """
 _ATTEMPTS: Final = 3
-_CLOCK_SKEW_NS: Final = DEFAULT_LIMITS.client_time_window_ns
-"""Allowed clock skew.  A snapshot that expires within this time may already have expired at some server."""
 _CROWDED: Final = "its catalog is full, perhaps of forged snapshots, or it has just dropped some"
 _TABLE_DEPTH_OFFSET: Final = 0x100
 """Offset added to the depth of a node of a snapshot's metadata table, to distinguish it from a file's tree node."""
@@ -144,6 +141,8 @@ class _SnapshotScrubber:
         self._are_live_files_done = are_live_files_done
         self._keeper.leave_out_those_yet_to_drop()
         snapshots = await self._catalog.snapshots()
+        if snapshots:
+            await self._keeper.follow_servers(self._catalog.now_ns)
         self._scrub.done.damaged_snapshots += [listing.id for listing in self._catalog.headless]
         await self.visit(snapshots)
         if not self._dry_run:
@@ -251,7 +250,8 @@ class _SnapshotScrubber:
             if able and (sealed := (await self._holders.read([name]))[0].sealed) is not None:
                 able -= await self._keeper.enter(name, bytes(sealed), until_ns, able, True)
                 own |= {server: own[server] + 1 for server in able}
-            for server in lacking - able if until_ns > time.time_ns() + _CLOCK_SKEW_NS else ():
+            # A snapshot that is about to expire may already have expired at some server.
+            for server in lacking - able if until_ns > self._keeper.clock.now() + SKEW_NS else ():
                 self._scrub.done.servers[server].trouble = f"it does not list snapshot {snapshot.id}: {_CROWDED}"
 
     def _pin_date_of(self, snapshot: Snapshot) -> int:
@@ -260,8 +260,7 @@ class _SnapshotScrubber:
 
     def _expiry_of(self, snapshot: Snapshot, margin_s: int = 0) -> int:
         """Return a snapshot's expiry time, capped by ``keep_max``, which may have been lowered since it was taken."""
-        now_ns = max(time.time_ns(), self._catalog.now_ns)  # A clock that is behind must not shorten the pins.
-        latest_ns = now_ns + int(self._holders.blocks.cluster.times.keep_max_s * 1e9)
+        latest_ns = self._keeper.clock.now() + int(self._holders.blocks.cluster.times.keep_max_s * 1e9)
         return min(snapshot.until_ns + margin_s * 10**9, latest_ns)
 
 

@@ -18,6 +18,7 @@ import msgpack
 
 from qunfs.client.driver.registers import Registers
 from qunfs.client.driver.timeouts import move_on_if_stalled
+from qunfs.client.vfs.power_cuts import boot_id
 from qunfs.maintenance.dump.copy import NamespaceCopy
 from qunfs.maintenance.dump.taking import fill_copy
 from qunfs.maintenance.dump.writing import DumpStats, LineGenerator
@@ -65,12 +66,12 @@ class _ReusableLeaf(NamedTuple):
     name: bytes
     head: bytes
     until_ns: int
-    drops: bytes
-    """Digest of the last order to drop snapshots that each block server had applied when the leaf was pinned."""
+    premises: bytes
+    """Digest of what must be unchanged since the leaf was pinned; see :meth:`SnapshotCreator._premises`."""
 
-    def is_pinned(self, until_ns: int, drops: bytes, listed: set[bytes]) -> bool:
+    def is_pinned(self, until_ns: int, premises: bytes, listed: set[bytes]) -> bool:
         """Return whether a new snapshot that expires at ``until_ns`` can rely on this leaf's existing pins."""
-        return self.until_ns >= until_ns and self.drops == drops and self.head in listed
+        return self.until_ns >= until_ns and self.premises == premises and self.head in listed
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,14 +140,14 @@ class SnapshotCreator:
     async def _store_mirror(self, mirror: Mirror) -> SnapshotResult:
         """Store a point-in-time copy of the metadata as it is, and record its leaf blocks for the next snapshot."""
         builder, until_ns, conditions = TableBuilder(self._seal), self._until_ns(), self._keeper.conditions
-        drops = sha256(repr(sorted((server, one.dropped) for server, one in conditions.items())).encode()).digest()
+        premises = self._premises()
         listed = {one.name for one in await Catalog(self._holders, self._survey.seal).listings()}
         if any(one.losses for one in conditions.values()) or await self._is_loss_recorded():
             listed.clear()
         reused: dict[bytes, _ReusableLeaf] = {}
         for start, stop, memo in mirror.spans():
             leaf = _ReusableLeaf(*msgpack.unpackb(memo)) if memo and builder.is_between_leaves() else None
-            if leaf and leaf.is_pinned(until_ns, drops, listed):
+            if leaf and leaf.is_pinned(until_ns, premises, listed):
                 builder.add(start, leaf.name, 1)
                 reused[start] = leaf
                 if self._is_store_due():
@@ -156,10 +157,19 @@ class SnapshotCreator:
         read = DumpStats(True, mirror.totals["directories"], mirror.totals["files"])
         taken = await self._finish(builder, until_ns, read, mirror.totals["size"], mirror.totals["local_files"])
         head, pin_ns = taken.snapshot.listing.name, until_ns + self._margin_ns
-        leaves = [(key, reused.get(key) or _ReusableLeaf(name, head, pin_ns, drops)) for key, name in builder.leaves]
+        leaves = [(key, reused.get(key) or _ReusableLeaf(name, head, pin_ns, premises)) for key, name in builder.leaves]
         mirror.set_spans([(key, msgpack.packb(leaf)) for key, leaf in leaves])
         mirror.touch([obj.to_bytes(ID_BYTES) + ROOT_ROW for obj in self._survey.inventory.hurt(-1)])
         return taken
+
+    def _premises(self) -> bytes:
+        """Return a digest of each server's last order to drop snapshots, and of the setting of this machine's clock.
+
+        Pins that were made while the date was ahead end before the date that was recorded for them.
+        """
+        drops = sorted((server, one.dropped) for server, one in self._keeper.conditions.items())
+        booted_minute = self._keeper.clock.booted_ns // (60 * 10**9)
+        return sha256(repr((drops, boot_id(), booted_minute)).encode()).digest()
 
     async def _is_loss_recorded(self) -> bool:
         """Return whether a scrub may have found blocks to be lost.  The servers then no longer report them."""
@@ -180,7 +190,7 @@ class SnapshotCreator:
         return await self._finish(builder, until_ns, read, rows.size, rows.local_files)
 
     def _until_ns(self) -> int:
-        return time.time_ns() + int(self._keep_s * 1e9)
+        return self._keeper.clock.now() + int(self._keep_s * 1e9)
 
     async def _add_rows(self, builder: TableBuilder, rows: Iterable[Row], until_ns: int) -> None:
         for key, value in rows:

@@ -9,7 +9,6 @@ All times are on the clock of the server that stores the block.  It does not mat
 no lock.
 """
 
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from itertools import compress
@@ -19,11 +18,11 @@ from qunfs.client.driver.registers import open_registers
 from qunfs.maintenance.fsck.findings import FINDINGS_MAX
 from qunfs.maintenance.scan.namespace_loss import require_no_loss
 from qunfs.maintenance.upkeep import _missing_blocks
+from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.server_group import left_out_lines
 from qunfs.net.blocks.messages import Listed
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.server.blocks.log import footprint
 
 REGISTER: Final = "contents/pinned"
@@ -113,19 +112,10 @@ async def _cause_of_missing_blocks(survey: ReferenceScan) -> str:
         return await _missing_blocks.cause_at(registers, survey.holders)
 
 
-def require_right_clock(now_ns: int) -> None:
-    """Raise OSError if a server's clock reading, ``now_ns``, is too far from this machine's time.
-
-    Marking with a slow clock, or deleting with a fast one, would shorten the grace period.
-    """
-    off_ns = abs(now_ns - time.time_ns())
-    if off_ns > DEFAULT_LIMITS.client_time_window_ns:
-        raise OSError(f"its clock and this machine's are {off_ns // 10**9:,} s apart: synchronise them")
-
-
 class _Sweep:
     def __init__(self, survey: ReferenceScan, grace_ns: int, dry_run: bool) -> None:
         self._survey, self._blocks, self._grace_ns, self._dry_run = survey, survey.holders.blocks, grace_ns, dry_run
+        self._clock = JobClock()
         self._began: dict[int, int] = {}
         self._after: dict[int, bytes] = {}
         self._done = self._total = 0
@@ -134,7 +124,7 @@ class _Sweep:
 
     async def read_clock(self, server: int) -> None:
         usage = await self._blocks.usage(server)
-        require_right_clock(usage.now_ns)
+        self._clock.require_same(usage.now_ns)
         self._began[server] = usage.now_ns
         self._total += usage.blocks
 
@@ -158,6 +148,8 @@ class _Sweep:
         pinned_bytes = sum(footprint(one.size) for one in compress(garbage, pins))
         garbage = [one for one, is_pinned in zip(garbage, pins, strict=True) if not is_pinned]
         due = [one for one in garbage if not self._grace_ns or 0 < one.condemned_ns < before]
+        # The marks are listed by the server's present date, and ``began`` is by the date that it had then.
+        self._clock.require_same((await self._blocks.usage(server)).now_ns)
         if not self._dry_run:
             await self._blocks.pardon(server, [one.name for one in named if one.condemned_ns])
             if self._charges:

@@ -417,11 +417,29 @@ async def test_a_liar_pins_nothing_beyond_keep_max(move):
     assert [until_ns <= latest_ns for _, until_ns in move.pins(name)] == [True] * 3
 
 
+async def test_snapshots_arrive_with_the_time_that_is_left_after_an_outage(move):
+    (head,) = await move.old.forger(UPKEEP).flood(1)
+    move.old.behind_ns[:] = move.old.wrong_ns[:] = [5 * DAY_NS] * 6
+    await move.one_pass()
+    (listing,) = await move.new.catalog().listings()
+    ends = [listing.until_ns, *(until_ns for _, until_ns in move.pins(head))]
+    assert {round((until_ns - time.time_ns()) / DAY_NS) for until_ns in ends} == {25}
+
+
+@pytest.mark.parametrize("side", ["old", "new"])
+async def test_no_pin_is_carried_between_different_dates(move, side):
+    await move.old.forger(UPKEEP).flood(1)
+    getattr(move, side).wrong_ns[:] = [5 * DAY_NS] * 16
+    with pytest.raises(LocalError):
+        await move.one_pass()
+    assert not move.copies()
+
+
 async def test_snapshots_keep_their_dates_and_takers_and_outlast_a_client_with_all_rights(move):
     move.old.behind_ns[:] = [DAY_NS] * 6
     heads = await move.old.forger(UPKEEP).flood(2)
-    await move.one_pass()
     move.old.behind_ns[:] = [0] * 6
+    await move.one_pass()
     heads += await move.old.forger(OPERATOR).flood(1)
     garbage = await move.put(1, 4)
     await move.one_pass()

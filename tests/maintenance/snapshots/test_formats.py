@@ -38,7 +38,7 @@ async def test_the_first_snapshot_is_listed_pinned_and_read(tmp_path: Path) -> N
         for member in archive:
             (tmp_path / member.name).write_bytes(archive.extractfile(member).read())
     identity = bytes.fromhex((tmp_path / "format").read_text().split("\n")[1])
-    store = BlockStore(tmp_path, identity, clock=lambda: TAKEN_NS + 10**12)
+    store = BlockStore(tmp_path, identity, date=lambda: TAKEN_NS + 10**12)
     seal = ContentsCipher(bytes.fromhex((tmp_path / "contents.key").read_text()))
     assert not store.delete([listed.name for listed in store.page(b"")], 1 << 62)
     (listing,) = believed(0, {0: store.catalog()})

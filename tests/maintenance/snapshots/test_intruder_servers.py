@@ -20,7 +20,7 @@ from qunfs.maintenance.snapshots import retention, schedule, scrubbing
 from qunfs.maintenance.snapshots.catalog import Snapshot
 from qunfs.maintenance.snapshots.taking import SnapshotCreator
 from qunfs.maintenance.snapshots.tree_diff import SubtreeCopy, follow
-from qunfs.maintenance.upkeep import reference_scan
+from qunfs.maintenance.upkeep import job_clock, reference_scan
 from qunfs.net.blocks import messages, placing
 from qunfs.net.blocks.messages import GET, CatalogRow, Request, Status, Verb
 from qunfs.net.blocks.names import name_of
@@ -108,7 +108,9 @@ async def test_snapshot_outlasts_all_verbs_and_a_server_that_denies_it(servers: 
         assert not await forger.wipe(server)
         servers.restart(server)
         assert not await forger.wipe(server)
-    assert await servers.catalog().snapshots() == [good]
+    (found,) = await servers.catalog().snapshots()
+    assert found._replace(listing=found.listing._replace(until_ns=good.until_ns)) == good
+    assert good.until_ns <= found.until_ns <= time.time_ns() + 7 * DAY_NS, "the restarts do not count"
     assert await is_readable(servers, good)
 
 
@@ -388,7 +390,12 @@ async def test_drop_of_the_oldest_is_refused_with_a_wrong_clock(servers: Servers
 
 async def test_a_scrub_whose_pins_are_refused_for_their_date_names_the_clock(servers: Servers) -> None:
     await servers.take()
-    servers.behind_ns[:] = [2000 * DAY_NS] * servers.cluster.n
+
+    async def set_back(_client: str, server: int, request: Request) -> None:
+        if asks(request, Verb.PIN):
+            servers.wrong_ns[server] = -2000 * DAY_NS
+
+    servers.before = set_back
     with pytest.raises(LocalError, match="clock"):
         await servers.scrub()
 
@@ -401,7 +408,7 @@ async def test_a_scrub_with_a_clock_that_is_behind_pins_for_the_whole_time(serve
             dates.append(request.time_ns)
 
     servers.before = note
-    monkeypatch.setattr(scrubbing, "time", SimpleNamespace(time_ns=lambda: DAY_NS))
+    monkeypatch.setattr(job_clock, "time", SimpleNamespace(**vars(time) | {"time_ns": lambda: DAY_NS}))
     await servers.scrub()
     assert min(dates) >= snapshot.until_ns
 

@@ -103,11 +103,21 @@ async def test_a_future_date_is_refused_until_a_later_snapshot_is_taken(stores):
     assert await select(stores, misdated, warning="in the future") == misdated
 
 
+async def test_a_snapshot_from_a_date_that_was_behind_is_the_latest_until_the_next(stores):
+    _, older = await take(stores), await take(stores)
+    stores.wrong_ns = [-DAY_NS] * 6
+    misdated = await take(stores)
+    stores.wrong_ns = [0] * 6
+    assert await select(stores) == misdated
+    assert await select(stores, "latest", time.time()) == older
+    assert await take(stores) == await select(stores)
+
+
 @pytest.mark.parametrize("days", [-40, 40])
 async def test_wrong_clocks_at_the_client_and_one_server_change_nothing(stores, monkeypatch, days):
     taken, real = await take(stores), time.time_ns
     monkeypatch.setattr(time, "time_ns", lambda: real() + days * DAY_NS)
-    stores.behind_ns = [0] + [days * DAY_NS] * 5
+    stores.wrong_ns = [0] + [-days * DAY_NS] * 5
     assert await select(stores) == taken
 
 

@@ -7,6 +7,7 @@ import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -24,7 +25,7 @@ from qunfs.maintenance.snapshots import table, taking
 from qunfs.maintenance.snapshots.catalog import Snapshot
 from qunfs.maintenance.snapshots.pinning import SnapshotPinner
 from qunfs.maintenance.snapshots.tree_diff import follow
-from qunfs.maintenance.upkeep import _missing_blocks, notices, scrubbing
+from qunfs.maintenance.upkeep import _missing_blocks, job_clock, notices, scrubbing
 from qunfs.nfs.types import sattr3
 from qunfs.objects import REGISTRY
 from qunfs.objects.ids import ROOT
@@ -37,6 +38,7 @@ pytestmark = pytest.mark.full
 
 
 FILES = 24
+YEAR_NS = 365 * DAY_S * 10**9
 
 
 @pytest.fixture(scope="module")
@@ -145,6 +147,17 @@ async def test_an_unchanged_snapshot_that_is_kept_equally_long_pins_no_file(scen
     scene.require_pins(second := await scene.snapshot(7))
     assert not scene.pinned.intersection(scene.contents)
     assert first.until_ns < second.until_ns <= time.time_ns() + 7 * DAY_S * 10**9
+
+
+async def test_pins_from_a_wrong_date_are_not_relied_on(scene: MirroredTree, monkeypatch: pytest.MonkeyPatch) -> None:
+    with monkeypatch.context() as patch:
+        patch.setattr(job_clock, "time", SimpleNamespace(**vars(time) | {"time_ns": lambda: time.time_ns() + YEAR_NS}))
+        scene.wrong_ns[0] = YEAR_NS
+        await scene.snapshot(2)
+    scene.wrong_ns[0] = 0
+    await scene.snapshot(30)
+    scene.behind_ns[0] = -29 * DAY_S * 10**9
+    assert all(map(scene.answerers[0].store.is_pinned, scene.contents))
 
 
 async def test_a_scrub_restores_the_margin_that_the_next_snapshot_relies_on(scene: MirroredTree) -> None:

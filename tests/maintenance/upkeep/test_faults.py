@@ -18,6 +18,7 @@ from qunfs.cluster import Cluster, load
 from qunfs.cluster.file import text_of
 from qunfs.maintenance.scan.object_lists import Census
 from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.server_group import PATIENCE_S, BlockServerGroup
 from qunfs.net.blocks.names import BLOCK_BYTES
 from qunfs.nfs.types import sattr3
@@ -120,6 +121,22 @@ def test_a_node_that_comes_back_finds_its_blocks(house: UpkeepCluster, monkeypat
     monkeypatch.setattr(BlockClient, "usage", first_is_away)
     assert "lacks a list of blocks" in house.text("contents gc", *AT_ONCE, code=1)
     assert house.do(User.read, b"file") == DATA
+
+
+def test_a_date_that_is_set_back_during_gc_stops_the_sweep(house: UpkeepCluster, monkeypatch) -> None:
+    usage, find = BlockClient.usage, ReferenceScan.find_blocks
+
+    async def two_days_behind(blocks: BlockClient, server: int) -> object:
+        return (await usage(blocks, server))._replace(now_ns=time_ns() - 2 * 86400 * 10**9)
+
+    async def find_and_set_back(survey: ReferenceScan, settle: bool) -> None:
+        await find(survey, settle)
+        monkeypatch.setattr(BlockClient, "usage", two_days_behind)
+
+    house.do(User.store, DATA)
+    house.do(deleted)
+    monkeypatch.setattr(ReferenceScan, "find_blocks", find_and_set_back)
+    assert house.do(deleted) == 0
 
 
 def test_clocks_that_jump_do_not_end_the_grace(house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -113,7 +113,7 @@ def carried_pins_begin_anew() -> None:
 @mutant("snapshots keep their dates", COPYING, DATES)
 def carried_snapshots_are_dated_anew() -> None:
     """A good snapshot cannot be told from those that an intruder has made since."""
-    replace(BlockStore.carry_row, lambda self, row: self._pins.enter(row._replace(at_ns=self.now())))
+    replace(BlockStore.carry_row, lambda self, row: self._pins.enter(row._replace(at_ns=self.now()), self.now()))
 
 
 @mutant("the last pass waits for no slow server", COPYING, f"{TEST}the_last_pass_does_not_wait_for_a_server_that_hangs")

@@ -90,7 +90,7 @@ def drops_are_repeated() -> None:
 @mutant("7: old pins stay", SERVER, f"{PINS}a_drop_ends_what_is_young_once")
 def extended_pins_are_young() -> None:
     """A drop ends the pins of older snapshots."""
-    pins._EXTEND = pins._EXTEND.replace("iif(until < ?2, ?2, since)", "?2")
+    pins._EXTEND = pins._EXTEND.replace("iif(until < ?4, ?2, since)", "?2")
 
 
 @mutant("7: no row across a drop", SERVER, f"{PINS}a_snapshot_that_a_drop_has_cut_into_is_not_entered")

@@ -11,6 +11,7 @@ from qunfs.maintenance.scan.object_lists import Census
 from qunfs.maintenance.snapshots import scrubbing
 from qunfs.maintenance.upkeep import _missing_blocks, garbage_collection, pushing, server_group
 from qunfs.maintenance.upkeep.inventory import BlockInventory
+from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.scrubbing import Scrub
 from qunfs.maintenance.upkeep.server_group import BlockServerGroup
@@ -76,7 +77,7 @@ def gc_reads_the_clock_last() -> None:
 @mutant("clocks are right", WHERE, f"{FAULTS}::test_clocks_that_jump_do_not_end_the_grace", quick=False)
 def gc_believes_any_clock() -> None:
     """A jump ends the grace."""
-    returns(garbage_collection.require_right_clock, None)
+    returns(JobClock.require_same, None)
 
 
 @mutant("named blocks are pardoned", WHERE, f"{GC}::test_a_root_that_comes_late_gets_a_whole_new_grace", quick=False)

@@ -2,9 +2,9 @@
 
 from qunfs.client.delegation import holder, write_back_sender
 from qunfs.client.vfs import files, inodes, open_file
-from qunfs.maintenance.snapshots import pinning
-from qunfs.maintenance.snapshots.scrubbing import _SnapshotScrubber
+from qunfs.maintenance.snapshots.pinning import SnapshotPinner
 from qunfs.maintenance.upkeep import local_garbage
+from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.schedule import JobRecord
 from qunfs.net import tls
 from qunfs.objects import invocation
@@ -153,7 +153,7 @@ def future_marks_keep_local_garbage() -> None:
 )
 def refused_pins_blame_rights() -> None:
     """The operator looks for a fault in cluster.toml."""
-    pinning.require_right_clock = _never
+    returns(JobClock.require_same, None)
 
 
 @mutant(
@@ -165,11 +165,10 @@ def refused_pins_blame_rights() -> None:
 def slow_clocks_shorten_pins() -> None:
     """A scrub reports success, and its new copies are not pinned."""
 
-    def expiry_of(real, self, *rest):
-        self._catalog.now_ns = 0
-        return real(self, *rest)
+    async def nothing(*_) -> None:
+        """The scrub keeps its machine's date."""
 
-    wrap(_SnapshotScrubber._expiry_of, expiry_of)
+    replace(SnapshotPinner.follow_servers, nothing)
 
 
 @mutant(

@@ -13,7 +13,7 @@ now = itertools.count(100).__next__
 def opened(directory: Path, old: BlockStore | None = None) -> BlockStore:
     if old is not None:
         old.close()
-    return BlockStore(directory, IDENTITY, clock=now)
+    return BlockStore(directory, IDENTITY, date=now, uptime=now)
 
 
 def fill(store: BlockStore, blocks: dict[bytes, bytes]) -> list[bytes]:

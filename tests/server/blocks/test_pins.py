@@ -32,7 +32,7 @@ class Server:
         self.names = fill(self.store, blocks_of(0, 4))
 
     def _opened(self) -> BlockStore:
-        return BlockStore(self.directory, IDENTITY, False, lambda: self.now)
+        return BlockStore(self.directory, IDENTITY, False, lambda: self.now, lambda: self.now)
 
     def restart(self, *lost: str) -> None:
         self.store.close()

@@ -26,7 +26,8 @@ def short_pages(monkeypatch):
 def with_segments(directory, count):
     """Return a store with one block in each segment, and the blocks' names."""
     directory.mkdir()
-    store, blocks = BlockStore(directory, IDENTITY, durable=False, clock=now), [b"%d" % n for n in range(count)]
+    store = BlockStore(directory, IDENTITY, durable=False, date=now, uptime=now)
+    blocks = [b"%d" % n for n in range(count)]
     for segment, block in enumerate(blocks):
         store._log.end = segment * SEGMENT_BYTES
         store.put(name_of(block), block, 1)

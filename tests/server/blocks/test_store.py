@@ -223,7 +223,7 @@ def test_a_clock_that_is_set_back_condemns_nothing(tmp_path):
 
 def test_garbage_from_the_future_goes_too(tmp_path):
     ahead = 10**18
-    store = BlockStore(tmp_path, IDENTITY, clock=lambda: now() + ahead)
+    store = BlockStore(tmp_path, IDENTITY, date=lambda: now() + ahead, uptime=lambda: now() + ahead)
     names = fill(store, blocks_of(0, 2))
     assert store.condemn(names[:1], now() + ahead)
     ahead = 0

@@ -1,0 +1,32 @@
+"""The date by which a job talks to the block servers (docs/internals/blocks.md, run time)."""
+
+import time
+from typing import Final
+
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+
+SKEW_NS: Final = DEFAULT_LIMITS.client_time_window_ns
+"""Allowed difference between two machines' dates."""
+
+
+class JobClock:
+    """A clock that counts on from ``date_ns``, by default this machine's date, and ignores later changes of that."""
+
+    def __init__(self, date_ns: int | None = None) -> None:
+        if date_ns is None:
+            date_ns = time.time_ns()
+        self.booted_ns: Final = date_ns - time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+        """The date at which the machine started, by this clock."""
+
+    def now(self) -> int:
+        """Return the date."""
+        return self.booted_ns + time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+
+    def require_same(self, date_ns: int) -> None:
+        """Raise OSError if a server's date is too far from this clock.
+
+        A server takes each date in a request as a distance from its own, so it would keep blocks for the wrong time.
+        """
+        off_ns = abs(date_ns - self.now())
+        if off_ns > SKEW_NS:
+            raise OSError(f"its clock is {off_ns // 10**9:,} s off, or was just set: synchronise all clocks, and retry")
