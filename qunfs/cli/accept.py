@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from qunfs.cli.config_changes import RECONNECT_SECONDS, take_over
+from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import ClusterDirectory
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
@@ -16,7 +17,7 @@ from qunfs.protocol.model.errors import LocalError
 def accept(
     directory: ClusterDirectory,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The new cluster.toml; - is standard input.")],
-    yes: Annotated[bool, typer.Option("--yes", help="Install it without asking; required with -.")] = False,
+    yes: Yes = False,
 ) -> None:
     """Review a new cluster.toml, and install it.
 
@@ -46,10 +47,7 @@ def accept(
         raise LocalError(_escaped(str(error))) from error
     say("\n".join(map(_escaped, review.lines)))
     say(f"compare with the sender and the other operators: SHA-256 {accepting.file_hash(review.content)}")
-    if not yes:
-        print("Install it? [y/N] ", end="", file=sys.stderr, flush=True)
-        if sys.stdin.buffer.readline(80).strip().lower() not in (b"y", b"yes"):
-            raise LocalError("nothing installed; answer y, or give --yes")
+    confirm("this installs the file, which decides who has access", "first check the changes and the hash", yes)
     cluster = accepting.install(review)
     say(f"installed version {cluster.version} of cluster.toml")
     stop_removed(cluster, review.earlier)

@@ -11,6 +11,7 @@ import typer
 from qunfs.base.formatting import plain
 from qunfs.base.quantities import parse_size
 from qunfs.cli.config_changes import RECONNECT_SECONDS, await_clients, directory_and, take_over, tell_others
+from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import AsJson, cluster_directory
 from qunfs.cli.output import console, say
 from qunfs.protocol.model.errors import LocalError
@@ -191,11 +192,12 @@ def _change_volume(directory: Path, name: str, path: str, given: dict[str, Any])
 
 
 @app.command()
-def remove(first: First, second: Second = None) -> None:
+def remove(first: First, second: Second = None, yes: Yes = False) -> None:
     """Remove a client.
 
     Replicas refuse the client as soon as they use the new cluster.toml, and its running operations are cut off.  The
-    names and attributes that it created are kept, and so are its file contents in DIR/clients/NAME.
+    names and attributes that it created are kept, and so are its file contents in DIR/clients/NAME.  What its mounts
+    have not sent yet is lost, so the command asks first.
 
     \b
     Example:
@@ -204,11 +206,14 @@ def remove(first: First, second: Second = None) -> None:
     Exit codes: 0 removed, 1 not removed, or a replica did not reload the file (one line says why), 2 wrong usage.
     """
     from qunfs.admin.membership_changes import require_newest
-    from qunfs.cluster import config_updates
+    from qunfs.cluster import config_updates, load
     from qunfs.host import mounts
 
     directory, name = directory_and(first, second)
     require_newest(directory)
+    load(directory).client(name)  # This raises LocalError for an unknown name.
+    loss = f"this ends client {name} for good, and loses what its mounts have not sent"
+    confirm(loss, "unmount them first, unless its keys are stolen", yes)
     cluster = config_updates.remove_client(directory, name)
     _apply_change(cluster, f"client {name} is removed")
     if cluster.replicates_contents:

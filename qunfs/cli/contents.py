@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from qunfs.base.quantities import parse_duration
+from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.enable_contents import enable
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait, cluster_directory
 from qunfs.cluster.times import SAFE_GRACE_S
@@ -52,8 +53,9 @@ def gc(
         typer.Option(metavar="DURATION", help="How long to keep garbage: 90m, 7d.  gc_grace sets the default."),
     ] = "24h",
     nobody_writes: Annotated[
-        bool, typer.Option("--nobody-writes", help="Allow a grace below 1h.  A file being written may be lost.")
+        bool, typer.Option("--nobody-writes", help="Like --yes: confirm that all writers are stopped.")
     ] = False,
+    yes: Yes = False,
     dry_run: DryRun = False,
     client: ClientName = None,
     as_json: AsJson = False,
@@ -64,12 +66,13 @@ def gc(
     """Free the space of removed and overwritten contents.
 
     One run marks the blocks that no file refers to, and a run after the grace period deletes them.  To free the space
-    at once, stop all mounts, NFS servers and pushes that write, and use a grace period of 0.
+    at once, stop all mounts, NFS servers and pushes that write, and use a grace period of 0.  Below 1h the command
+    asks first, because a file that is being written may be lost.
 
     \b
     Example:
       qunfs contents gc c
-      qunfs contents gc c --grace 0 --nobody-writes
+      qunfs contents gc c --grace 0
 
     Exit codes: 0 done, 4 some servers left out, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
@@ -77,10 +80,11 @@ def gc(
     from qunfs.cli import contents_reports as reports
     from qunfs.cli.contents_operations import run_gc
 
-    if _parse_grace(grace) < SAFE_GRACE_S and not nobody_writes:
-        why = "below 1h, files that are being written can be lost: stop all writers and add --nobody-writes"
-        raise typer.BadParameter(why, param_hint="--grace")
+    is_hasty = _parse_grace(grace) < SAFE_GRACE_S
     cluster, name = _load_replicated(directory, client, changes=True)
+    if is_hasty and not dry_run:
+        loss = "with a --grace below 1h, this destroys files that are being written"
+        confirm(loss, "first stop all mounts, NFS servers and pushes, or give --grace 1h", yes or nobody_writes)
     if (source := context.get_parameter_source("grace")) and source.name == "DEFAULT":
         grace = cluster.times.changed().get("gc_grace", grace)
     seconds = _parse_grace(grace)

@@ -6,6 +6,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait
 from qunfs.cli.progress import finished, working
 from qunfs.cli.text_layout import columns, tell, wrapped
@@ -17,6 +18,7 @@ def locks(
     directory: ClusterDirectory,
     path: Annotated[str, typer.Argument(metavar="[/PATH]", help="A file or a directory, from the root.")] = "/",
     breaks: Annotated[bool, typer.Option("--break", help="Break all locks on this file.")] = False,
+    yes: Yes = False,
     client: ClientName = None,
     as_json: AsJson = False,
     wait: Wait = 30.0,
@@ -24,7 +26,7 @@ def locks(
     """List the holders and waiters of file locks, or break locks.
 
     This checks every file below PATH, and queries the mounts and NFS servers that have locked any of them.  After a
-    lock is broken, changes by its user fail with EIO until the program unlocks or exits.
+    lock is broken, changes by its user fail with EIO until the program unlocks or exits, so --break asks first.
 
     \b
     Example:
@@ -44,6 +46,9 @@ def locks(
     cluster = load(directory)
     principal = superuser_of(cluster, client, changes=True)
     names = {one.index: one.name for one in cluster.clients}
+    if breaks:
+        loss = "this takes the file's locks from their holders, whose unsaved changes are then lost"
+        confirm(loss, "to see who they are and end them instead, leave out --break", yes)
 
     async def work(core: QuClient, service: MetadataService) -> list[dict[str, Any]]:
         found = LockAdmin(service, ClaimClient(core, principal.index), names, show)

@@ -10,6 +10,7 @@ import typer
 
 from qunfs.base.formatting import size
 from qunfs.cli.config_changes import tell_to_accept
+from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.init import parse_addresses
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import ProgressLine, say
@@ -58,6 +59,7 @@ def resize(
     skip_check: Annotated[
         bool, typer.Option("--skip-check", help="Finish without checking the snapshots, which may then lose blocks.")
     ] = False,
+    yes: Yes = False,
     client: ClientName = None,
 ) -> None:
     """Change how many faults a running cluster tolerates.
@@ -87,6 +89,9 @@ def resize(
         raise typer.BadParameter("--cancel cannot be combined with other options")
     addresses = None if servers is None else parse_addresses(servers)
     cluster = fork_check.checked(load(directory))
+    if skip_check and not (dry_run or cancel):
+        loss = "with --skip-check, snapshots lose the blocks that have not reached the new servers"
+        confirm(loss, "leave it out, and wait for the check", yes)
     quorums = _quorums(cluster.sets()[-1], malevolent, faulty, addresses)
     if cluster.resize is not None:
         _require_same(cluster, quorums, addresses)

@@ -2,7 +2,6 @@
 
 import re
 import shlex
-import sys
 import time
 from collections.abc import Callable
 from typing import Annotated, Final, TypeVar
@@ -11,6 +10,7 @@ import typer
 
 from qunfs.base.quantities import parse_period
 from qunfs.base.time_parser import parse_time
+from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
@@ -57,9 +57,7 @@ def take(
         str | None, typer.Option(metavar="DURATION", help="How long to keep it, such as 12h or 2w; 7d by default.")
     ] = None,
     label: Annotated[str, typer.Option(metavar="TEXT", help="A name for it, such as before-upgrade.")] = "",
-    still: Annotated[
-        bool, typer.Option("--still", help="Exit with 4 unless the snapshot is crash-consistent.")
-    ] = False,
+    _still: Annotated[bool, typer.Option("--still", help="Has no effect: this is always checked.")] = False,
     client: ClientName = None,
     as_json: AsJson = False,
     wait: Wait = 30.0,
@@ -75,8 +73,8 @@ def take(
       qunfs snapshot take c
       qunfs snapshot take c --keep 2w --label before-upgrade
 
-    Exit codes: 0 taken, 4 taken but incomplete (also see --still), 1 not taken (one line says why), 2 wrong usage,
-    130 interrupted.
+    Exit codes: 0 taken, 4 taken but incomplete or not crash-consistent, 1 not taken (one line says why), 2 wrong
+    usage, 130 interrupted.
     """
     from qunfs.admin.contents import snapshot_client
     from qunfs.cli import snapshot_operations as work
@@ -89,7 +87,7 @@ def take(
     name, keep_s = snapshot_client(cluster, client, changes=True), keep_s or min(KEEP_S, cluster.times.keep_max_s)
     taken = work.take(cluster, name, wait, keep_s, label)
     reports.tell_taken(cluster, taken, as_json)
-    if any(taken.snapshot.head.flaws()) or (still and not taken.snapshot.head.moment):
+    if any(taken.snapshot.head.flaws()) or not taken.snapshot.head.moment:
         raise typer.Exit(EXIT_INCOMPLETE)
 
 
@@ -170,7 +168,7 @@ def restore(
     to: Annotated[str | None, typer.Option(metavar="PATH", help="Restore it under this path instead.")] = None,
     overwrite: Annotated[bool, typer.Option("--overwrite", help="When merging, replace files that differ.")] = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be done.")] = False,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask, even on a terminal.")] = False,
+    yes: Yes = False,
     before: Before = None,
     client: ClientName = None,
     as_json: AsJson = False,
@@ -179,8 +177,10 @@ def restore(
     """Restore a file or a directory from a snapshot.
 
     With --exact, the command builds the old tree, swaps it in, and prints where the replaced tree is kept.  Otherwise
-    it merges the snapshot into the existing files: missing names are restored and newer ones are kept.  If that would
-    mix files from two points in time, it warns, and on a terminal it asks first.  If it is interrupted, run it again.
+    it merges the snapshot into the existing files: missing names are restored and newer ones are kept.  If it is
+    interrupted, run it again.
+
+    It asks first if the result would mix two points in time, or if a file would be replaced and not kept.
 
     A path starts at the root of the file system, or goes through a mount point.  With --before, SNAPSHOT is optional.
 
@@ -208,7 +208,7 @@ def restore(
     if exact and overwrite:
         raise typer.BadParameter("--exact replaces everything and --overwrite merges; give only one")
     _parsed(parse_path, to, "--to")
-    how, cluster = work.RestoreOptions(to, overwrite, exact, dry_run, not (yes or as_json)), load(directory)
+    how, cluster = work.RestoreOptions(to, overwrite, exact, dry_run, yes), load(directory)
     snapshot, done = work.restore(cluster, snapshot_client(cluster, client, changes=not dry_run), wait, wanted, how)
     reports.tell_restored(snapshot, done, to is None, dry_run, as_json)
     if done.reasons:
@@ -302,7 +302,7 @@ def drop(
     directory: ClusterDirectory,
     since: Annotated[str | None, typer.Option(metavar="TIME", help="Drop all snapshots since this time.")] = None,
     before: Annotated[str | None, typer.Option(metavar="TIME", help="Drop all snapshots before this time.")] = None,
-    yes: Annotated[bool, typer.Option("--yes", help="Do not ask, even on a terminal.")] = False,
+    yes: Yes = False,
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be dropped.")] = False,
     client: ClientName = None,
     as_json: AsJson = False,
@@ -311,8 +311,8 @@ def drop(
     """Delete the oldest or the newest snapshots, to free space.
 
     This command is for the servers' operators.  It writes a drop order into cluster.toml, and each block server carries
-    it out once its own copy of that file has it.  --before also needs an admin client's keys.  Without a terminal,
-    --before needs --yes, but --since drops without asking.
+    it out once its own copy of that file has it.  --before also needs an admin client's keys.  The command lists the
+    snapshots, and asks.
 
     \b
     Example:
@@ -334,16 +334,13 @@ def drop(
     time_s, cluster = max(0, int(_parsed(parse_time, text, option) or 0)), load(directory)
     if time_s > time.time():
         raise typer.BadParameter("that time is in the future; give an earlier one", param_hint=option)
-    if oldest and not (yes or dry_run or sys.stdin.isatty()):
-        raise typer.BadParameter("there is no terminal to ask on; add --yes or --dry-run")
     require_replicated(cluster)
     going = work.to_drop(cluster, client, wait, time_s, oldest)
     reports.tell_dropping(going, time_s, oldest, dry_run, as_json)
     if dry_run:
         return
-    if sys.stdin.isatty() and not yes:
-        typer.confirm("Drop them for good?", abort=True, err=True)
     require_newest(directory)
+    confirm("this deletes those snapshots for good", "to only list them, add --dry-run", yes)
     clocks_ns = work.prepare_drop(cluster, client, wait, going or []) if oldest else ()
     cluster, where = config_updates.drop_snapshots(directory, time_s, clocks_ns), shlex.quote(str(directory))
     tell_others(cluster, take_over(cluster))

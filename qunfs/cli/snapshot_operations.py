@@ -1,6 +1,5 @@
 """Run the operations behind the ``qunfs snapshot`` commands, with progress output."""
 
-import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import BinaryIO, NamedTuple, TypeVar
@@ -12,6 +11,7 @@ from qunfs.admin.session import run_as
 from qunfs.base.exception_groups import main_error
 from qunfs.base.formatting import in_words, moment_text
 from qunfs.cli import snapshot_reports as reports
+from qunfs.cli.confirmation import confirm
 from qunfs.cli.contents_reports import naming_once
 from qunfs.cli.output import say
 from qunfs.cli.progress import finished, working
@@ -23,6 +23,7 @@ from qunfs.maintenance.snapshots import retention, schedule
 from qunfs.maintenance.snapshots.catalog import Catalog, Snapshot
 from qunfs.maintenance.snapshots.exact_restore import ExactRestore
 from qunfs.maintenance.snapshots.restoring import PinCheck, Plan, Restore, RestoreResult
+from qunfs.maintenance.snapshots.siblings import changed_sibling
 from qunfs.maintenance.snapshots.taking import SnapshotCreator, SnapshotResult
 from qunfs.maintenance.snapshots.tree_diff import FROM_THE_ROOT, Path, SubtreeCopy, changes, follow, path_text
 from qunfs.maintenance.snapshots.user_paths import locate, mounted_directories
@@ -30,7 +31,7 @@ from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.server_group import left_out_lines
 from qunfs.nfs.service import MetadataService
 from qunfs.objects import REGISTRY
-from qunfs.objects.ids import ROOT
+from qunfs.objects.ids import ROOT, is_directory
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.operation import QueryUpdate
@@ -54,7 +55,7 @@ class RestoreOptions(NamedTuple):
     overwrite: bool
     exact: bool
     dry_run: bool
-    may_ask: bool
+    yes: bool
 
 
 def take(cluster: Cluster, client: str, wait: float, keep_s: float, label: str) -> SnapshotResult:
@@ -161,16 +162,6 @@ def restore(
 ) -> tuple[Snapshot, RestoreResult]:
     """Restore a path from a snapshot.  Return the snapshot that was used, and the result."""
 
-    async def approve(plan: Plan) -> bool:
-        if plan.mixes and not how.dry_run:
-            reports.warn_of_mixing(plan)
-            if how.may_ask and len(plan.names) > 1 and sys.stdin.isatty() and sys.stderr.isatty():
-                print("Merge them? [y/N] ", end="", file=sys.stderr, flush=True)
-                await trio.lowlevel.wait_readable(sys.stdin)  # A blocking read would ignore Ctrl-C.
-                if sys.stdin.readline().strip().lower() not in ("y", "yes"):
-                    raise LocalError("nothing was restored")
-        return not how.dry_run
-
     async def work(core: QuClient, service: MetadataService) -> tuple[Snapshot, RestoreResult]:
         async with surveying(core, client, show) as survey, impatient(survey.holders.blocks, wait):
             catalog = Catalog(survey.holders, survey.seal)
@@ -183,6 +174,10 @@ def restore(
             if len(along) <= len(path):
                 hint = await _older_snapshot_hint(catalog, found[: found.index(snapshot)], path)
                 raise LocalError(f"snapshot {snapshot} has no {path_text(path)}; {hint}")
+            sibling = None
+            if to in (None, path) and not (is_directory(along[-1]) or how.yes or how.dry_run):
+                sibling = await changed_sibling(frozen, core, path, cluster.n)
+            approve = partial(_approve, how, snapshot, sibling)
             with SubtreeCopy(frozen, cluster.n, show) as old, SubtreeCopy(core, cluster.n, show) as live:
                 kind = ExactRestore if how.exact else Restore
                 restoring = kind(survey, old, live, service, pinned, snapshot.listing.name, how.overwrite, show)
@@ -192,6 +187,31 @@ def restore(
 
     with working(1) as show:
         return finished(run_as(cluster, client, wait, show, work, View.START))
+
+
+async def _approve(how: RestoreOptions, snapshot: Snapshot, sibling: Path | None, plan: Plan) -> bool:
+    """Return whether to carry out a plan.  Ask if it could destroy something, and raise NotConfirmed on a no."""
+    if how.dry_run:
+        return False
+    if plan.mixes:
+        reports.warn_of_mixing(plan)
+    if plan.names.keys() <= {"leave"}:
+        return True
+    risks: dict[str, str] = {}
+    if plan.mixes:
+        risks["mixes files from two points in time"] = "to get only the snapshot's files, use --exact or --to NEW_PATH"
+    if how.overwrite and "replace" in plan.names:
+        risks["replaces files without keeping them"] = "to keep them, use --exact in place of --overwrite"
+    if sibling is not None:
+        risk = f"puts an old file beside {path_text(sibling)}, which has changed and may belong to it"
+        risks[risk] = "restore a database's whole directory with --exact, or the file with --to NEW_PATH"
+    if not snapshot.head.moment:
+        risk = "uses a snapshot that is not crash-consistent, so a database and its log may not match"
+        risks[risk] = "to choose another, see: qunfs snapshot list DIR"
+    if risks:
+        ask = partial(confirm, f"this restore {' and '.join(risks)}", "; ".join(risks.values()), how.yes)
+        await trio.to_thread.run_sync(ask, abandon_on_cancel=True)
+    return True
 
 
 def dump(cluster: Cluster, client: str, wait: float, name: str, file: BinaryIO, show: Show) -> DumpStats:

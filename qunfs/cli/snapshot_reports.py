@@ -119,7 +119,6 @@ def warn_of_mixing(plan: Plan) -> None:
             say_verbatim(f"  {action:8}{path}")
         if len(paths) > _REASONS_SHOWN:
             say(f"  {action:8}{len(paths) - _REASONS_SHOWN:,} more; --dry-run and --json list all")
-    say("to get only the snapshot's files, use --exact, or --to with a new path")
 
 
 def tell_restored(snapshot: Snapshot, done: RestoreResult, is_in_place: bool, dry_run: bool, as_json: bool) -> None:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, duration_option, finite
 from qunfs.cli.output import ProgressLine, say
 
@@ -27,6 +28,7 @@ def upgrade(
     force: Annotated[
         bool, typer.Option("--force", help="Finish despite old releases, or restart even if operations will wait.")
     ] = False,
+    yes: Yes = False,
     timeout: Annotated[
         float,
         duration_option(min=1.0, callback=finite, metavar="SECONDS", help="Timeout of each wait for a server."),
@@ -44,7 +46,8 @@ def upgrade(
     first server that does not come back.  Run it on one machine at a time.
 
     --finish switches the cluster to this release's protocol.  The older release cannot take part after that, so
-    --finish is refused while a server or a connected client still runs it, or while a server does not reply.
+    --finish asks first.  It is refused while a server or a connected client still runs that release, or while a server
+    does not reply.
 
     \b
     Example:
@@ -76,7 +79,7 @@ def upgrade(
 
         roll = RollingRestart(cluster, client, timeout, line.show, warn)
         if finish:
-            _finish(cluster, client, force)
+            _finish(cluster, client, force, yes)
         elif restart:
             _restart(cluster, roll, server or (), force, line)
         elif wait:
@@ -141,7 +144,7 @@ def _restart(
     say(f"the next step is shown by: qunfs upgrade {shlex.quote(str(cluster.directory))}")
 
 
-def _finish(cluster: "Cluster", client: str | None, force: bool) -> None:
+def _finish(cluster: "Cluster", client: str | None, force: bool, yes: bool) -> None:
     from qunfs.admin.upgrade import require_may_finish
     from qunfs.cli.config_changes import RECONNECT_SECONDS, take_over, tell_others
     from qunfs.cluster import config_updates
@@ -149,6 +152,9 @@ def _finish(cluster: "Cluster", client: str | None, force: bool) -> None:
 
     if warning := require_may_finish(cluster, client, force):
         say(warning)
+    if cluster.protocol < PROTOCOL:
+        loss = f"this raises the protocol to {PROTOCOL}, after which no earlier release can run the cluster"
+        confirm(loss, "to keep a way back, first make a backup (docs/guides/upgrade.md)", yes)
     finished = config_updates.raise_protocol(cluster.directory)
     since = "already" if cluster.protocol == PROTOCOL else f"from version {finished.version} of cluster.toml on"
     say(f"the cluster has protocol {PROTOCOL} {since}, which is the newest that this program speaks")

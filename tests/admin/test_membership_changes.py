@@ -72,7 +72,7 @@ def test_no_operation_fails_while_members_come_go_and_get_other_keys(six: Cluste
             for server in range(six.n):
                 done("server", "rotate", six.directory, str(server))
                 assert failed == []
-            done("client", "remove", six.directory, "client-3")
+            done("client", "remove", six.directory, "client-3", "--yes")
         assert failed == []
         told = status(six)
         assert told["file_version"] == 1 + 3 + six.n
@@ -97,7 +97,7 @@ async def test_only_who_is_concerned_loses_connections(six: Cluster) -> None:
         await increment(stays, 1 << 32)
         await increment(goes, 1 << 33)
         kept = dict(stays._connections)
-        await trio.to_thread.run_sync(done, "client", "remove", six.directory, "client-2")
+        await trio.to_thread.run_sync(done, "client", "remove", six.directory, "client-2", "--yes")
         await increment(stays, 1 << 32)
         assert stays._connections == kept
         with trio.fail_after(30):
@@ -165,7 +165,8 @@ def test_the_mount_of_a_removed_client_is_said_to_wait_and_can_be_ended(six: Clu
     mountpoint = tmp_path / "m"
     mountpoint.mkdir()
     done("mount", six.directory, mountpoint, "--client", "client-4")
-    removed = qunfs("client", "remove", six.directory, "client-4")
+    assert qunfs("client", "remove", six.directory, "client-4").returncode == 1
+    removed = qunfs("client", "remove", six.directory, "client-4", "--yes")
     assert f"{mountpoint} is still mounted as client-4 and waits for ever; end it: qunfs umount -z" in removed.stderr
     try:
         eventually(lambda: "would wait: it does not reach 6 replicas" in done("status", six.directory, "--verbose"))
@@ -286,7 +287,7 @@ def test_changes_of_a_cluster_that_does_not_run_need_no_replicas(tmp_path: Path)
 def test_status_says_why_replicas_do_not_answer_a_client_that_was_removed(six: Cluster, tmp_path: Path) -> None:
     """Its machine has the old file, and the replicas run: starting them would not help."""
     other = unpacked(bundle_of(six, tmp_path / "b.tar", "--client", "client-3"), tmp_path / "other")
-    done("client", "remove", six.directory, "client-3")
+    done("client", "remove", six.directory, "client-3", "--yes")
     told = done("status", other, "--client", "client-3", "--verbose")
     assert told.count("its cluster.toml does not name the keys of this machine") == six.n
     assert "start what does not run" not in told
@@ -297,7 +298,7 @@ def test_a_removed_client_does_not_come_back_with_the_file_of_a_machine_that_mis
     missed = shutil.copytree(ours, tmp_path / "missed", ignore=shutil.ignore_patterns("servers"))
     try:
         done("up", ours, "--durability", "async")
-        done("client", "remove", ours, "lost")
+        done("client", "remove", ours, "lost", "--yes")
         assert "is version 1, and replicas use version 2" in qunfs("client", "add", missed, "new").stderr
         config_updates.add_client(missed, "new")  # as while no replica answers
         shutil.copy(missed / "cluster.toml", ours)

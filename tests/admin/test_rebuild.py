@@ -16,6 +16,7 @@ from qunfs import cluster
 from qunfs.admin import rebuild
 from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.admin.rebuild import discard
+from qunfs.cli.confirmation import NotConfirmed
 from qunfs.cluster import Cluster, config_updates
 from qunfs.cluster.model import LISTEN
 from qunfs.host import processes, serve_options, systemd_units
@@ -28,7 +29,7 @@ from tests.support.files_as_found import files_in
 from tests.support.health_views import view_of
 from tests.support.programs import done, eventually, qunfs, said
 
-COMMANDS = ["rebuild {} --server 2 --from-nothing --force", "server replace {} 2 --force"]
+COMMANDS = ["rebuild {} --server 2 --from-nothing --force --yes", "server replace {} 2 --force --yes"]
 
 
 @pytest.fixture
@@ -55,6 +56,14 @@ def test_the_data_of_another_server_is_not_set_aside(stopped: Cluster, command: 
     with pytest.raises(LocalError, match="data of server 3"):
         here(*[word.format(stopped.directory) for word in command.split()])
     assert (cluster.load(stopped.directory).version, files_in(data)) == (1, before)
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_force_is_no_answer_to_the_question(stopped: Cluster, command: str) -> None:
+    open_store(data := stopped.data_directory(2), {}).close()
+    with pytest.raises(NotConfirmed):
+        here(*[word.format(stopped.directory) for word in command.split() if word != "--yes"])
+    assert (cluster.load(stopped.directory).version, (data / "data.mdb").exists()) == (1, True)
 
 
 @pytest.mark.parametrize("command", COMMANDS)

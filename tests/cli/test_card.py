@@ -83,11 +83,11 @@ def test_accept_asks_and_installs_the_bytes_on_a_client_machine() -> None:
     (own := Path("x/cluster.toml")).parent.mkdir()
     own.write_bytes(before := FILE.read_bytes())
     run_here("client", "add", "admin", "ann")
-    for answer in ("", "\n", "n\n"):
+    for answer in ("", "y\n"):
         ended = qunfs("accept", "x", FILE, input=answer)
         assert (ended.returncode, own.read_bytes()) == (1, before)
         assert "lets in client ann with index 5, rights rw" in ended.stderr
-    assert qunfs("accept", "x", FILE, input="y\n").returncode == 0
+    assert qunfs("accept", "x", FILE, "--yes").returncode == 0
     text = '"\\u001b[2J" = 1 # a remark\n' + FILE.read_text()
     assert qunfs("accept", "x", "-", input=text).returncode == 2
     for sent, code in ((text + '[times]\ngc_every = "\\u001b[2J"\n', 1), (text, 0)):

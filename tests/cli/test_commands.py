@@ -250,7 +250,7 @@ def test_rebuild_says_nothing_of_a_server_that_it_cannot_know_of(
     code, output, errors = run_main("rebuild", made.directory, "--server", "3")
     assert (code, output) == (1, "")
     assert "key.pem" in errors
-    code, _, errors = run_main("rebuild", made.directory, "--server", "3", "--from-nothing", "--force")
+    code, _, errors = run_main("rebuild", made.directory, "--server", "3", "--from-nothing", "--force", "--yes")
     assert code == 1
     assert "server 3 is not on this machine" in errors
 

@@ -26,11 +26,14 @@ def test_a_lock_is_listed_and_broken(tmp_path):
         assert f":{server.process.pid} nfs (client-1)" in holder
         assert "\x1b" not in listed.stdout
 
-        refused = machine.qunfs("locks", "--break")
+        refused = machine.qunfs("locks", "--break", "--yes")
         assert (refused.returncode, refused.stdout) == (1, "")
         assert "give --break the path of a locked file" in refused.stderr
 
-        (broken,) = json.loads(machine.qunfs("locks", "/orders.db", "--break", "--json").stdout)["broken"]
+        unasked = machine.qunfs("locks", "/orders.db", "--break", "--json")
+        assert (unasked.returncode, unasked.stdout) == (1, "")
+
+        (broken,) = json.loads(machine.qunfs("locks", "/orders.db", "--break", "--yes", "--json").stdout)["broken"]
         assert (broken["path"], broken["start"], broken["end"], broken["pid"]) == ("/orders.db", 10, 15, 4321)
         server.says(f"user 0 at {ann.address} has lost a lock")
         assert trio.run(replace(ann, address="127.0.21.3").test) == GRANTED

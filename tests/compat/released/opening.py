@@ -35,7 +35,7 @@ def move_ports(directory, kind):
 def upgrade(directory):
     """Raise the protocol of a stopped cluster if this release does not speak it, by the command in CHANGELOG.md."""
     if cluster.load(directory).protocol < OLDEST:
-        run_here("upgrade", directory, "--finish", "--force")
+        run_here("upgrade", directory, "--finish", "--force", "--yes")
 
 
 def undo_restart(path):

@@ -96,7 +96,7 @@ def test_the_resized_cluster_can_be_resized_again(old):
 @pytest.mark.long
 def test_after_the_upgrade_one_snapshot_is_prolonged_and_the_older_one_dropped(old):
     young = old.snapshots[1]
-    done("upgrade", old.directory, "--finish")
+    done("upgrade", old.directory, "--finish", "--yes")
     done("snapshot", "prolong", old.directory, young["id"], "--keep", "30d")
     cut = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(young["time"]))
     done("snapshot", "drop", old.directory, "--before", cut, "--yes")

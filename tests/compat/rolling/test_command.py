@@ -65,7 +65,7 @@ def test_a_cluster_of_the_previous_release_starts_and_finishes_its_upgrade(previ
         shown = json.loads(said_here("upgrade", c, "--json"))
         assert (shown["protocol"], shown["unfinished"]) == (old.protocol, old.protocol < THIS.protocol)
         assert "no faults" in said_here("fsck", c)
-        said_here("upgrade", c, "--finish")
+        said_here("upgrade", c, "--yes", "--finish")
         shown = json.loads(said_here("upgrade", c, "--json"))
         assert (shown["protocol"], shown["unfinished"]) == (THIS.protocol, False)
         assert "no faults" in said_here("fsck", c)
@@ -88,7 +88,10 @@ def test_up_starts_nothing_of_an_older_cluster_and_names_the_command_that_upgrad
     for words in (["upkeep", c], ["upgrade", c, "--restart"]):
         assert last_command(THIS.said(*words, code=1)) == upgrade
     assert not list(c.glob("log/*"))
-    up = last_command(THIS.said(*upgrade))
+    before = path.read_bytes()
+    assert "--yes" in THIS.said(*upgrade, code=1)
+    assert path.read_bytes() == before
+    up = last_command(THIS.said(*upgrade, "--yes"))
     assert up == ["up", str(c)]
     try:
         THIS.said(*up)
@@ -102,7 +105,7 @@ def test_nothing_is_done_to_a_stopped_cluster(c, successor):
     assert not shown["may_stop"]
     assert "qunfs up " in shown["next_step"]
     assert "is not running" in successor.said("upgrade", c, "--restart", code=1)
-    assert "nothing changed" in successor.said("upgrade", c, "--finish", code=1)
+    assert "nothing changed" in successor.said("upgrade", c, "--yes", "--finish", code=1)
     assert "replica 0: refused" in successor.said("upgrade", c, "--wait", "--timeout", 1, code=1)
     assert (c / "cluster.toml").read_text() == before
 
@@ -123,7 +126,7 @@ def test_a_server_keeps_its_options_and_needs_no_clients_keys(c, successor, monk
     assert (processes.options_of(pid_in(c)), processes.variable_of(pid_in(c), LISTEN)) == (options, "127.0.0.1")
     socket.create_connection(("127.0.0.1", port)).close()
     assert told(successor, c)["unfinished"]
-    successor.said("upgrade", c, "--finish")
+    successor.said("upgrade", c, "--yes", "--finish")
     assert told(successor, c)["next_step"].startswith("none")
 
 
@@ -149,10 +152,10 @@ def test_a_release_that_skips_one_stops_no_server(c, after_next, force):
 
 def test_a_stopped_cluster_may_skip_a_release(c, after_next):
     THIS.said("up", c)
-    assert "first stop server 0" in after_next.said("upgrade", c, "--finish", "--force", code=1)
+    assert "first stop server 0" in after_next.said("upgrade", c, "--yes", "--finish", "--force", code=1)
     THIS.said("down", c)
     assert "--finish --force" in after_next.said("up", c, code=1)
-    after_next.said("upgrade", c, "--finish", "--force")
+    after_next.said("upgrade", c, "--yes", "--finish", "--force")
     after_next.said("up", c)
     assert told(after_next, c)["protocol"] == after_next.protocol
 
@@ -161,8 +164,8 @@ def test_a_stopped_cluster_may_skip_a_release(c, after_next):
 def test_the_old_file_does_not_undo_the_finish(c, successor):
     old = (c / "cluster.toml").read_text()
     successor.said("up", c)
-    assert "with the newer release" in THIS.said("upgrade", c, "--finish", code=1)
-    successor.said("upgrade", c, "--finish")
+    assert "with the newer release" in THIS.said("upgrade", c, "--yes", "--finish", code=1)
+    successor.said("upgrade", c, "--yes", "--finish")
     assert "this program is too old" in THIS.said("upgrade", c, "--restart", code=1)
     (c / "cluster.toml").write_text(old)
     assert THIS.said("up", c, code=1).endswith("install the release that the servers run\n")
@@ -174,7 +177,7 @@ def test_the_old_file_does_not_undo_the_finish(c, successor):
 
 def test_a_server_that_a_forced_finish_has_shut_out_is_brought_back(c, successor):
     THIS.said("up", c)
-    assert "all operations wait" in successor.said("upgrade", c, "--finish", "--force", code=1)
+    assert "all operations wait" in successor.said("upgrade", c, "--yes", "--finish", "--force", code=1)
     assert "qunfs down, and qunfs up" in told(successor, c)["next_step"]
     successor.said("down", c)
     successor.said("up", c)
@@ -188,8 +191,8 @@ def test_an_old_mount_holds_the_finish_up_and_waits_after_a_forced_one(c, succes
     THIS.said("mount", c, mounted, "--client", "laptop")
     try:
         assert told(successor, c)["next_step"].endswith("with this release: laptop")
-        assert "client laptop runs" in successor.said("upgrade", c, "--finish", code=1)
-        assert "client laptop runs" in successor.said("upgrade", c, "--finish", "--force")
+        assert "client laptop runs" in successor.said("upgrade", c, "--yes", "--finish", code=1)
+        assert "client laptop runs" in successor.said("upgrade", c, "--yes", "--finish", "--force")
         with subprocess.Popen(["mkdir", mounted / "new"]) as making:
             try:
                 (log,) = (c / "log").glob("mount-*.log")

@@ -119,7 +119,7 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
         new.said("snapshot", "take", c, "--label", "mixed")
         after("rebuilt")
         if is_raised:
-            refusal = new.said("upgrade", c, "--finish", code=1)
+            refusal = new.said("upgrade", c, "--yes", "--finish", code=1)
             assert re.findall(r"server (\d) runs", refusal) == ["1", "3", "4", "5"]
 
         new.said("upgrade", c, "--restart")
@@ -127,7 +127,7 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
         after("all new")
         old.said("snapshot", "restore", c, "mixed", "/precious", "--to", "/by-old")
         if is_raised:
-            refusal = new.said("upgrade", c, "--finish", code=1)
+            refusal = new.said("upgrade", c, "--yes", "--finish", code=1)
             assert {"nfs", "old", "old-back"} <= set(re.findall(r"client (\S+) runs", refusal))
             assert new.protocol not in [link_time(name, f"early-{name}") for name in MOUNTS]
         for name in ("old", "old-back"):
@@ -140,7 +140,7 @@ def roll(old, new, top, *, resizes=False, marks_links=False, contends=False):
         after("new clients")
 
         assert any(load.lease_counts(c))
-        new.said("upgrade", c, "--finish")
+        new.said("upgrade", c, "--yes", "--finish")
         after("finished")
         meet_leases()
         told = json.loads(new.said("upgrade", c, "--json"))

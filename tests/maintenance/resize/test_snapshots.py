@@ -78,7 +78,7 @@ def test_false_snapshots_do_not_stop_a_resize():
         assert site.then(taken) == before
 
 
-@pytest.mark.parametrize("options", [(), ("--skip-check",)])
+@pytest.mark.parametrize("options", [(), ("--skip-check", "--yes")])
 def test_lost_files_that_fsck_has_found_are_still_known_afterwards(options):
     def problems():
         return [one["code"] for one in site.json("status")["problem_details"]]
@@ -108,7 +108,7 @@ def test_gc_waits_for_index_blocks_after_a_resize_in_any_doubt(doubt, monkeypatc
             (site.cluster.blocks_directory(0) / LOSS_NOTICE).touch()
         elif doubt == "no_admin":
             monkeypatch.setattr("qunfs.admin.resize.keeper_here", lambda *_: None)
-        resize(0, "--skip-check", "--force")
+        resize(0, "--skip-check", "--force", "--yes")
         site.text("contents gc", code=int(doubt != "none"))
 
 
@@ -151,7 +151,7 @@ def test_a_missing_block_waits_for_silent_old_servers_and_costs_no_other_its_pin
         assert "bring back the old block servers" in resize(3)
         assert "lacks the last cluster.toml" in site.text("status", "--check", "--timeout", 60, code=1)
         monkeypatch.setattr(ResizeRun, "_check_snapshots", None)
-        said = site.text("resize", "--skip-check")
+        said = site.text("resize", "--skip-check", "--yes")
         site.reread()
         assert ("contents scrub" in said, "you may remove" in said, "waiting" in said) == (True, False, False)
         site.wreck()

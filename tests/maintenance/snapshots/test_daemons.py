@@ -69,7 +69,7 @@ def test_commands_mounts_and_nfs_refuse_the_same_latest(small, tmp_path):
     skip_without_fuse()
     where, good = small.cluster.directory, small.take()
     small.take("--client", "client-2")
-    small.text("client remove", "client-2")
+    small.text("client remove", "client-2", "--yes")
     for text in (
         small.text("snapshot restore", "latest", "/", code=1),
         small.text("snapshot diff", code=1),
@@ -94,6 +94,6 @@ def test_an_inconsistent_snapshot_is_marked_and_reported_while_it_is_the_newest(
         bad = site.do(lambda user: Forger(user.blocks, user.survey.seal).forge(directory(ROOT, {}), moment=False))[:12]
         assert re.search(f"SNAPSHOT_INCONSISTENT: .*{bad}", site.text("status", "--timeout", 60))
         assert not problems(site.cluster), "all snapshots of earlier releases are like this"
-        site.take("--still")
+        site.take()
         assert "SNAPSHOT_INCONSISTENT" not in site.text("status", "--timeout", 60)
         assert re.findall(r"(?m)^(\w+).*\(not crash-consistent\)", site.text("snapshot list")) == [bad]

@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from qunfs.cli.confirmation import NotConfirmed
 from qunfs.client.blocks.client import BlockClient
 from qunfs.cluster import config_updates
 from qunfs.maintenance.snapshots.taking import SnapshotCreator
@@ -48,7 +49,10 @@ def test_a_drop_after_a_replacement_spares_older_snapshots(site: SnapshotCluster
     assert site.json("status")["contents"]["snapshots"]["bytes"] > 300_000
     assert site.json("snapshot drop", "--since", since, "--dry-run")["snapshots"] == [young]
     assert site.listed() == [old, young]
-    site.json("snapshot drop", "--since", since)
+    with pytest.raises(NotConfirmed):
+        site.json("snapshot drop", "--since", since)
+    assert young in site.listed()
+    site.json("snapshot drop", "--since", since, "--yes")
     site.reread()
     site.json("contents scrub", "--quick")
     assert total(site.collect_at_once(), "deleted_bytes") > 300_000
@@ -69,7 +73,8 @@ def test_dropping_the_oldest_frees_their_space_alone(site: SnapshotCluster) -> N
     old, cut = site.take("--keep", "30d"), next_second()
     site.do(User.write, b"unwanted", b"")
     before, young = site.live(), site.take("--keep", "2d")
-    assert "--yes" in site.text("snapshot drop", "--before", cut, code=2)
+    with pytest.raises(NotConfirmed):
+        site.text("snapshot drop", "--before", cut)
     assert "either" in site.text("snapshot drop", "--before", cut, "--since", cut, code=2)
     assert site.json("snapshot drop", "--before", cut, "--dry-run")["snapshots"] == [old]
     assert site.listed() == [old, young]

@@ -4,10 +4,13 @@ import os
 import pty
 import signal
 import subprocess
+from dataclasses import replace
 
 import pytest
 
 from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.maintenance.snapshots.catalog import Catalog
+from qunfs.maintenance.snapshots.taking import SnapshotCreator
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
 from tests.maintenance.snapshots.trees import changes
@@ -36,9 +39,50 @@ def test_the_dry_run_and_the_warning_name_what_is_mixed(
     before, words = diverged.live(), ("snapshot restore", "latest", "/", *more)
     planned = diverged.text(*words, "--dry-run")
     assert diverged.live() == before
-    for told in (planned, diverged.text(*words, code=code)):
+    for told in (planned, diverged.text(*words, "--yes", code=code)):
         assert "warning: this mixes" in told
         assert {db, "restore /db-wal", "leave   /newer"} <= set(map(str.strip, told.splitlines()))
+
+
+def test_a_script_is_refused_whatever_could_damage_the_database(diverged: SnapshotCluster) -> None:
+    before = diverged.live()
+    for words in ("/", "/ --json", "/ --overwrite", "/db --overwrite", "/db --exact", "/db-wal", "/db-wal --exact"):
+        assert "--yes" in diverged.text("snapshot restore", "latest", *words.split(), code=1)
+    assert diverged.live() == before
+
+
+def test_a_script_is_not_asked_if_nothing_can_be_lost(small: SnapshotCluster) -> None:
+    for name in (b"letter", b"db", b"db-wal"):
+        small.do(User.write, name, b"old")
+    small.take()
+    small.do(User.write, b"db", b"new")
+    assert "--yes" in small.text("snapshot restore", "latest", "/db", "--overwrite", code=1)
+    assert small.json("snapshot restore", "latest", "/db", "--exact")["replaced"] == 1
+    small.do(User.write, b"db", b"new")
+    small.do(lambda user: user.service.remove(SUPERUSER, ROOT, b"letter"))
+    for words in ("/letter", "/db --to /db.old"):
+        assert small.json("snapshot restore", "latest", *words.split())["made"] == 1
+    assert small.json("snapshot restore", "latest", "/", "--exact")["kept"]
+
+
+def test_a_snapshot_that_is_not_crash_consistent_is_reported_and_asked_about(
+    small: SnapshotCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def take_torn(self, *arguments):
+        taken = await take(self, *arguments)
+        return replace(taken, snapshot=torn(taken.snapshot))
+
+    def torn(snapshot):
+        return snapshot._replace(head=snapshot.head._replace(moment=False))
+
+    take, select = SnapshotCreator.take, Catalog.select
+    monkeypatch.setattr(SnapshotCreator, "take", take_torn)
+    monkeypatch.setattr(Catalog, "select", lambda *arguments: torn(select(*arguments)))
+    small.do(User.write, b"db", b"old")
+    small.take(code=4)
+    small.do(remove_all)
+    assert "--yes" in small.text("snapshot restore", "latest", "/", code=1)
+    assert small.json("snapshot restore", "latest", "/", "--yes")["made"] == 1
 
 
 def test_there_is_no_warning_if_the_result_is_of_one_time(small: SnapshotCluster) -> None:
@@ -72,12 +116,12 @@ def test_split_hard_links_show_and_are_joined_again(small: SnapshotCluster) -> N
     before, joined = small.live(), small.take()
     small.do(User.write, b"a", b"bad")
     for path in ("/a", "/b"):
-        assert "no longer a hard link" in small.text("snapshot restore", "latest", path, "--overwrite")
+        assert "no longer a hard link" in small.text("snapshot restore", "latest", path, "--overwrite", "--yes")
     assert changes(small) == {"/b": ["links"]}
     apart, split = small.live(), small.take()
     for name, wanted in ((joined, before), (split, apart)):
         assert small.json("snapshot restore", name, "/")["replaced"] == 0
-        assert small.json("snapshot restore", name, "/", "--overwrite")["replaced"] == 1
+        assert small.json("snapshot restore", name, "/", "--overwrite", "--yes")["replaced"] == 1
         assert small.live() == wanted
 
 
@@ -93,7 +137,7 @@ def test_a_shared_target_keeps_its_owner_and_mode(
     if is_used:
         small.do(lambda user: user.service.mkdir(SUPERUSER, target, b"bob", sattr3()))
     before = small.live()
-    assert small.json("snapshot restore", "latest", "/d", "--to", "/shared", "--overwrite")["mixed"] == stays
+    assert small.json("snapshot restore", "latest", "/d", "--to", "/shared", "--overwrite", "--yes")["mixed"] == stays
     after = small.live()
     assert after["/shared"][:6] == before["/shared" if stays else "/d"][:6]
     assert "/shared/large" in after

@@ -46,11 +46,11 @@ def test_nothing_is_replaced_unless_that_is_asked_for(small: SnapshotCluster) ->
     small.do(ransom)
     found = {"/d": ["xattrs"], "/d/large": ["contents"], "/d/\udcff\n/link": ["contents"], "/note": "added"}
     assert changes(small, good) == changes(small, good, "--against", small.take()) == found | {"/d/soft": "removed"}
-    done = small.json("snapshot restore", good, "/", code=4)
+    done = small.json("snapshot restore", good, "/", "--yes", code=4)
     assert (done["made"], done["left"], changes(small, good)) == (1, 3, found)
     small.json("snapshot restore", good, "/d", "--to", "/copy")
     assert small.live()["/copy/large"][:-1] == before["/d/large"][:-1]
-    assert small.json("snapshot restore", good, "/", "--overwrite")["replaced"] == 3
+    assert small.json("snapshot restore", good, "/", "--overwrite", "--yes")["replaced"] == 3
     assert {path: what for path, what in small.live().items() if path in before} == before
     assert "/note" in small.live()
 
@@ -82,7 +82,7 @@ def test_a_restore_that_is_killed_at_any_update_can_be_run_again(
             raise OSError(5, "killed")
         return await update(self, call)
 
-    words = ["snapshot", "restore", small.cluster.directory, good, "/d", *["--overwrite"] * overwrite]
+    words = ["snapshot", "restore", small.cluster.directory, good, "/d", *["--overwrite"] * overwrite, "--yes"]
     for step in itertools.count():
         small.do(remove_all)
         if overwrite:
@@ -150,7 +150,7 @@ def test_a_file_whose_blocks_are_lost_replaces_none(small: SnapshotCluster) -> N
     assert small.do(destroy)
     small.take(code=4)
     small.do(User.write, b"f", b"good")
-    assert small.json("snapshot restore", "latest", "/", "--overwrite", code=4)["left"] == 1
+    assert small.json("snapshot restore", "latest", "/", "--overwrite", "--yes", code=4)["left"] == 1
     assert small.do(User.read, b"f") == b"good"
     assert "cannot be read in full" in small.text("snapshot restore", "latest", "/f", "--to", "/g", code=4)
 
@@ -166,7 +166,7 @@ def test_a_file_whose_blocks_have_rotted_unnoticed_replaces_none(small: Snapshot
                 rotten += os.pwrite(file.fileno(), bytes([sealed[0] ^ 1]), at)
     assert rotten
     small.do(User.write, b"f", b"good")
-    assert small.json("snapshot restore", "latest", "/", "--overwrite", code=4)["left"] == 1
+    assert small.json("snapshot restore", "latest", "/", "--overwrite", "--yes", code=4)["left"] == 1
     assert small.do(User.read, b"f") == b"good"
 
 
@@ -175,7 +175,7 @@ def test_links_hold_in_whatever_order_their_names_come_back(small: SnapshotClust
     small.take()
     small.do(remove_all)
     small.json("snapshot restore", "latest", "/d/\udcff\n")
-    small.json("snapshot restore", "latest", "/d", "--overwrite")
+    small.json("snapshot restore", "latest", "/d", "--overwrite", "--yes")
     assert small.live() == before
     assert "nothing was missing" in small.text("snapshot restore", "latest", "/d")
 

@@ -59,7 +59,7 @@ def test_a_snapshot_is_read_after_all_was_destroyed_with_a_liar_and_without_repl
     with up(made) as site:
         site.planted()
         with mounted(made.directory, tmp_path / "m") as live:
-            before, first, second = seen(live), site.take("--still"), site.take()
+            before, first, second = seen(live), site.take(), site.take()
             (live / "d/large").write_bytes(b"pay")
         assert "crash-consistent" not in site.text("snapshot list").splitlines()[1]
         assert site.wreck()
@@ -120,7 +120,7 @@ def test_upkeep_follows_a_new_schedule_and_missed_snapshots_show(tmp_path: Path)
         assert 300 in [round(one["until"] - one["time"], -2) for one in found]
         _, page = get(address_in(made.directory / "log/upkeep.log"))
         assert re.search(r'^qunfs_upkeep_last_success_seconds.*task="snapshot"} [1-9]', page, re.MULTILINE)
-        done("client", "remove", made.directory, "client-1")
+        done("client", "remove", made.directory, "client-1", "--yes")
         eventually(lambda: site.json("snapshot list")["snapshots"][-1]["clients"] == ["client-2"])
         stop_upkeep(made)
         assert eventually(lambda: problems(made))[0].startswith("no snapshot has been taken since")
@@ -173,7 +173,7 @@ def test_full_disks_stay_manageable(tmp_path: Path) -> None:
             site.json("snapshot restore", taken, "/large")
             assert site.do(User.read, b"large") == data
             site.do(remove_all)
-            site.json("snapshot drop", "--since", "1h ago")
+            site.json("snapshot drop", "--since", "1h ago", "--yes")
             site.reread()
             assert total(site.collect_at_once(), "deleted_bytes") > 12 << 20
             site.take()

@@ -40,4 +40,4 @@ async def add_link(user: User, name: bytes, inside: bytes) -> None:
 
 
 def restore(site: SnapshotCluster, words: str, code: int = 0) -> dict:
-    return site.json("snapshot restore", "latest", *words.split(), code=code)
+    return site.json("snapshot restore", "latest", *words.split(), "--yes", code=code)

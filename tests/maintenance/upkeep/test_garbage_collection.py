@@ -3,6 +3,7 @@ import errno
 import pytest
 import trio
 
+from qunfs.cli.confirmation import NotConfirmed
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.draft import ContentsVersion
 from qunfs.client.blocks.encrypted_store import BlockBatch
@@ -35,9 +36,16 @@ def test_garbage_goes_after_the_grace_and_nothing_else_does(house: UpkeepCluster
     assert house.do(User.read, b"file") == DATA
 
 
-@pytest.mark.parametrize("grace", ["59m", "0", "24", "-1h", "nan"])
-def test_a_short_or_senseless_grace_is_refused(shared: UpkeepCluster, grace: str) -> None:
+@pytest.mark.parametrize("grace", ["24", "-1h", "nan"])
+def test_a_senseless_grace_is_refused(shared: UpkeepCluster, grace: str) -> None:
     assert "--grace" in shared.text("contents gc", "--grace", grace, code=2)
+
+
+@pytest.mark.parametrize("grace", ["59m", "0"])
+def test_a_short_grace_needs_consent(shared: UpkeepCluster, grace: str) -> None:
+    with pytest.raises(NotConfirmed):
+        shared.text("contents gc", "--grace", grace)
+    shared.text("contents gc", "--grace", grace, "--dry-run")
     assert FRESH_NS + 2 * DEFAULT_LIMITS.client_time_window_ns < SAFE_GRACE_S * 10**9
 
 

@@ -73,7 +73,7 @@ def test_a_rebuilt_server_gets_its_blocks(machines: Machines, monkeypatch: pytes
     keeper.do(User.store, b"garbage")
     processes.stop(servers.cluster, [server])
     shutil.rmtree(servers.cluster.blocks_directory(server))
-    assert "only a client" in servers.text("rebuild", "--server", server, "--from-nothing", "--force")
+    assert "only a client" in servers.text("rebuild", "--server", server, "--from-nothing", "--force", "--yes")
     require_running(servers.cluster, [server])
     assert total(keeper.collect_at_once(), "deleted") > 0
     monkeypatch.setattr(Cluster, "is_here", lambda *_: False)  # although it listens on loopback

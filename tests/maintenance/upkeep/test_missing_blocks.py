@@ -85,7 +85,7 @@ def test_a_forged_record_counts_as_a_loss(house):
 def test_status_warns_after_the_loading_client_is_removed(house):
     said_here("client", "add", house.cluster.directory, "loader")
     trio.run(contents._post_missing, cluster.load(house.cluster.directory), "loader")
-    said_here("client", "remove", house.cluster.directory, "loader")
+    said_here("client", "remove", house.cluster.directory, "loader", "--yes")
     assert "CONTENTS_UNCONFIRMED" in codes(house)
     house.json("contents scrub", "--quick")
     assert not codes(house)

@@ -150,7 +150,7 @@ class Drill:
         self.link_mount_programs()
         self.admin(f"{renew_units}\nsystemctl restart qunfs-upkeep")
         self.admin("systemctl stop workload; umount /mnt/qunfs; mount /mnt/qunfs; systemctl start workload")
-        self.admin(f"qunfs upgrade {DIR} --finish")
+        self.admin(f"qunfs upgrade {DIR} --finish --yes")
         self.distribute()
 
     def distribute(self) -> None:
@@ -226,7 +226,7 @@ class Drill:
         self.verify_volume()
         self.restore_volume()
         self.verify_volume()
-        self.admin(f"qunfs umount /mnt/ann; qunfs client remove {DIR} ann; rm -r /mnt/qunfs/teams")
+        self.admin(f"qunfs umount /mnt/ann; qunfs client remove {DIR} ann --yes; rm -r /mnt/qunfs/teams")
         self.distribute()
 
     def reboot(self) -> None:

@@ -62,7 +62,7 @@ def test_units_are_restarted_in_turn_and_one_of_another_installation_is_noticed(
 def test_a_server_with_a_unit_is_started_and_stopped_by_systemd(hosts: Hosts) -> None:
     run = booted(hosts)
     run(deployed("-b 0 -t 1") + "; rm -r /srv/c/clients")
-    for command in ("up /srv/c", "rebuild /srv/c --server 0 --from-nothing --force"):
+    for command in ("up /srv/c", "rebuild /srv/c --server 0 --from-nothing --force --yes"):
         assert "systemd starts qunfs-server@0" in run(f"qunfs {command}")
         assert run("find /srv/c ! -user daemon") == ""
     assert run("cp -a /srv/c /srv/copy; qunfs down /srv/copy") == "0 replicas stopped\n"
@@ -156,7 +156,7 @@ def test_upkeep_that_is_too_old_is_replaced_by_its_unit(hosts: Hosts, tmp_path_f
     run(deployed("-b 0 --contents replicated") + "; qunfs up /srv/c")
     hosts.use("host", "next")
     run(f"qunfs deploy systemd /srv/c -o {UNITS} --force; systemctl daemon-reload")
-    run("qunfs upgrade /srv/c --restart --server 0; qunfs upgrade /srv/c --finish --force")
+    run("qunfs upgrade /srv/c --restart --server 0; qunfs upgrade /srv/c --finish --force --yes")
     eventually(lambda: run("journalctl -u qunfs-upkeep").count("upkeep runs as") == 2)
     assert "too old" in run("journalctl -u qunfs-upkeep")
     run("grep -q /next/ /proc/$(systemctl show --value -p MainPID qunfs-upkeep)/cmdline")

@@ -368,7 +368,7 @@ class Site:
             to /= f"copy-{next(self.numbers)}" if flag == "--exact" or scope == "file" else ""
             self.readable[receiver] |= marks_in(entry.data for entry in wanted.values())
         words = [label, "/" / source, *flag.split(), *(["--to", "/" / to] if to else [])]
-        code, output = command("snapshot", "restore", self.c, *words, codes=(0, 1, 4))
+        code, output = command("snapshot", "restore", self.c, *words, "--yes", codes=(0, 1, 4))
         print("restore", *words, f"exits with {code}:\n{output}")
         after = self.tree()
         if code == 1:

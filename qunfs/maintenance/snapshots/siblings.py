@@ -1,0 +1,54 @@
+"""Find the files beside a restored file that may no longer match it, such as a database's log."""
+
+import secrets
+from typing import Final
+
+from qunfs.maintenance.snapshots.exact_restore import KEPT
+from qunfs.maintenance.snapshots.restoring import DRAFT
+from qunfs.maintenance.snapshots.tree_diff import Path, SubtreeCopy, differences, follow, list_directory
+from qunfs.nfs.service import MetadataService
+from qunfs.objects.ids import is_directory
+from qunfs.protocol.model.operation import QueryUpdate
+
+_SEPARATORS: Final = (b"-", b".", b"_")
+
+
+async def changed_sibling(frozen: QueryUpdate, core: QueryUpdate, path: Path, n: int) -> Path | None:
+    """Return a file in the directory of ``path`` whose contents are not those of the snapshot, if that matters.
+
+    If a live file is replaced, any sibling may depend on it.  If the name only comes back, then only siblings count
+    that exist and are named after it, or it after them, so that a lost document is restored without a question.
+    """
+    parent, name = path[:-1], path[-1]
+    then = await _files_in(frozen, parent, n)
+    now = await _files_in(core, parent, n)
+    if name in now:
+        siblings = then.keys() | now.keys()
+    else:
+        siblings = {other for other in now if _extends(other, name) or _extends(name, other)}
+    with SubtreeCopy(frozen, n, lambda _: None) as old, SubtreeCopy(core, n, lambda _: None) as live:
+        for other in sorted(siblings - {name}):
+            if other not in then or other not in now or await _differ(old, then[other], live, now[other]):
+                return (*parent, other)
+    return None
+
+
+def _extends(name: bytes, stem: bytes) -> bool:
+    return name.startswith(tuple(stem + separator for separator in _SEPARATORS))
+
+
+async def _files_in(core: QueryUpdate, path: Path, n: int) -> dict[bytes, int]:
+    """Return a directory's entries, except for directories and what restores have left there."""
+    along = await follow(core, path)
+    if len(along) <= len(path) or not is_directory(along[-1]):
+        return {}
+    entries = await list_directory(MetadataService(core, n, secrets.randbits), along[-1])
+    files = {name: obj for name, obj in entries.items() if not is_directory(obj)}
+    return {name: obj for name, obj in files.items() if not name.startswith(DRAFT) and KEPT not in name}
+
+
+async def _differ(old: SubtreeCopy, a: int, live: SubtreeCopy, b: int) -> bool:
+    await old.reader.alone(a)
+    await live.reader.alone(b)
+    was, now = old.item(a), live.item(b)
+    return not (was and now) or not {"type", "contents"}.isdisjoint(differences(was, now))
