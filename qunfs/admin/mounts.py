@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote_to_bytes
 
 from qunfs.base.formatting import counted
+from qunfs.base.open_files import open_files
 from qunfs.base.paths import absolute
-from qunfs.host import directory_tracking, mounts, processes
+from qunfs.host import mounts, processes
 from qunfs.host.processes import followed
 from qunfs.protocol.model.errors import LocalError
 
@@ -76,7 +77,7 @@ def folder_named_at(mountpoint: Path) -> Path | None:
     source = mounts.source_at(mountpoint) or ""
     if source.startswith((_SOURCE, "/")):  # The folder may have been moved, but a running mount has its lock open.
         for pid in mounts.daemons_of(mountpoint):
-            for _, target in directory_tracking.open_files(pid):
+            for _, target in open_files(pid):
                 if target.endswith("/store"):
                     return Path(target).parent
     if source.startswith(_SOURCE):

@@ -13,11 +13,12 @@ from typing import BinaryIO
 from qunfs.admin.empty_start import require_may_start_empty
 from qunfs.admin.health.replicas import has_data
 from qunfs.admin.metrics import address
+from qunfs.admin.server_groups import check_groups
 from qunfs.base.formatting import named
 from qunfs.base.own_code import python_command
 from qunfs.base.paths import give_to_owner, is_root_visiting, open_log
 from qunfs.cluster import Cluster
-from qunfs.host import disks, processes, systemd_units
+from qunfs.host import directory_tracking, disks, processes, systemd_units
 from qunfs.maintenance.upkeep.schedule import keeper_here
 from qunfs.protocol.model.errors import LocalError
 
@@ -73,6 +74,9 @@ def start(
             warn(f"warning: replicas run as root; the owner of {loaded.directory} will need a chown -R to run them")
         processes.start_and_wait(loaded, some, arguments, on_listening=on_listening)
 
+    loaded._claim_directory()
+    if servers and (warning := check_groups(loaded, servers[0])):
+        warn(warning)
     late = {server: why for server in servers if (why := disks.why_missing(loaded, loaded.data_directory(server)))}
     empty = [server for server in servers if server not in late and not has_data(loaded, server)]
     launch([server for server in servers if server not in late and server not in empty])
@@ -135,7 +139,9 @@ def start_upkeep(cluster: Cluster, metrics: str | None = None) -> str | None:
 def stop_upkeep(cluster: Cluster) -> None:
     """Stop upkeep, and wait until it has exited.  Raises LocalError."""
     systemd_units.control_upkeep(cluster, "stop")
-    if (pid := upkeep_pid(cluster)) is not None:
+    pid = upkeep_pid(cluster)
+    # A copy of the directory that was made of hard links shares the pid file and its lock.
+    if pid is not None and directory_tracking.holds(pid, cluster.run_directory) is not False:
         # Kill its children too.  A gc, scrub or snapshot may safely be interrupted at any point.
         processes.send_signal(-pid, signal.SIGKILL)
         processes.wait_gone([pid], processes.STOP_SECONDS_MAX)

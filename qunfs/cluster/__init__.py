@@ -6,6 +6,7 @@ A host needs only cluster.toml and the directories of the principals that run on
     DIR/cluster.toml                          public: quorums, addresses, certificates, rights, times, root attributes
     DIR/cluster.toml.old                      the file as it was before the last change
     DIR/cluster.toml.taken                    the last version that this machine accepted; each server keeps one too
+    DIR/origin                                the directory's own path and inode number, which expose a copy
     DIR/cards/ID/                             private keys from ``qunfs card``, until cluster.toml names them
     DIR/servers/I/{cert.pem,key.pem,mac.key}  private to server I (0700); its data goes to servers/I/data
     DIR/servers/I/socket                      the Unix socket of server I, while it runs

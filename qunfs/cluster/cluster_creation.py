@@ -15,7 +15,7 @@ from qunfs.cluster.cards import Card
 from qunfs.cluster.file import CONTENTS, HOST, NAME, NAME_RULE, load, text_of
 from qunfs.cluster.keys import new_certificate, new_mac_key, write_new
 from qunfs.cluster.model import CLIENTS_MAX, FILE_NAME, WAITING, Client, Cluster, Genesis, Server, is_free
-from qunfs.cluster.replication_setup import with_contents
+from qunfs.cluster.replication_setup import require_no_groups, with_contents
 from qunfs.cluster.times import DEFAULT_TIMES, Times, check_times
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError
@@ -61,6 +61,8 @@ def create(
     check_times(times)
     if contents not in CONTENTS:
         raise LocalError(f"contents {contents!r}: choose {' or '.join(CONTENTS)}")
+    if contents == "replicated":
+        require_no_groups(quorums)
     genesis = genesis or Genesis(os.getuid(), os.getgid(), 0o755, time.time_ns())
     with _new_directory(directory):
         identity = os.urandom(16)
@@ -71,6 +73,7 @@ def create(
         if contents == "replicated":
             cluster = with_contents(cluster)
         write_new(directory / FILE_NAME, text_of(cluster), 0o644)
+    cluster._claim_directory()
     return load(directory)
 
 

@@ -36,7 +36,7 @@ from qunfs.cluster.model import (
     read_key,
 )
 from qunfs.cluster.reload_check import require_same_key
-from qunfs.cluster.replication_setup import any_key, give_key, with_block_ports, with_contents
+from qunfs.cluster.replication_setup import any_key, give_key, require_no_groups, with_block_ports, with_contents
 from qunfs.cluster.snapshots import DropOrder, ScheduleRule
 from qunfs.cluster.times import time_text
 from qunfs.net.tls import Peer
@@ -52,6 +52,7 @@ def enable_contents(directory: Path | str, key_file: Path | None = None) -> Clus
     key = None if key_file is None else read_key(key_file, may_be_pipe=True)
     with _changing(directory) as cluster:
         if not cluster.replicates_contents:
+            require_no_groups(cluster.quorums)
             new = with_contents(cluster, key)
             return commit(cluster, servers=new.servers, key_fingerprint=new.key_fingerprint)
         if key is not None and fingerprint_of(key) != cluster.key_fingerprint:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final, Literal
 
 from qunfs.base.paths import SMALL_BYTES_MAX, read_small
+from qunfs.cluster import origin
 from qunfs.cluster.snapshots import NO_SNAPSHOTS, Snapshots
 from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.net.addresses import own_addresses
@@ -371,7 +372,11 @@ class Cluster:
         return PeerDirectory(servers | clients, self.version, self.protocol)
 
     def server_tls(self, server: int) -> TlsIdentity:
-        """Return a server's TLS identity.  Raises LocalError if its files are missing, not private, or wrong."""
+        """Return a server's TLS identity.  Raises LocalError if its files are missing, not private, or wrong.
+
+        Every connection needs such an identity, so this also refuses a copy of the cluster's directory.
+        """
+        self._require_original()
         directory = self.server_directory(server)
         if self.servers[server].has_card and not os.path.exists(directory):
             raise LocalError(
@@ -381,6 +386,7 @@ class Cluster:
 
     def client_tls(self, name: str | None = None) -> TlsIdentity:
         """Return a client's TLS identity.  Raises LocalError like :meth:`server_tls`."""
+        self._require_original()
         client = self.client(name)
         directory = self.client_directory(client.name)
         if not directory.is_dir():
@@ -426,6 +432,14 @@ class Cluster:
             kdf = HKDF(SHA256(), length=32, salt=self.identity, info=b"qunfs history authenticator" + ends)
             keys[other.index] = kdf.derive(secret)
         return keys
+
+    def _require_original(self) -> None:
+        """Raise IsCopy if the directory is a copy of one that still holds this cluster."""
+        origin.require_original(self._toml, self.identity)
+
+    def _claim_directory(self) -> None:
+        """Record the directory as the original, unless it is a copy.  Raises IsCopy."""
+        origin.claim(self._toml, self.identity)
 
     @property
     def _toml(self) -> Path:

@@ -11,10 +11,24 @@ from qunfs.base.paths import sync_directory
 from qunfs.cluster import keys
 from qunfs.cluster.model import CONTENTS_KEY, Cluster, Server, fingerprint_of, is_free, is_loopback, read_key
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import QuorumSystem
+from qunfs.protocol.model.recursive_quorum import RecursiveThresholdQuorums
 
+GROUPS_IGNORED: Final = "replicated contents ignore the groups of levels, so the loss of a group can lose files"
 _PORT_DISTANCE: Final = 100
 _EPHEMERAL: Final = 32768
 """First ephemeral port.  An outgoing connection may occupy such a port just when a server starts."""
+
+
+def has_groups(quorums: QuorumSystem) -> bool:
+    """Return whether the servers are divided into groups, by ``levels``."""
+    return isinstance(quorums, RecursiveThresholdQuorums)
+
+
+def require_no_groups(quorums: QuorumSystem) -> None:
+    """Raise LocalError if the servers have groups, since blocks are placed by counting servers only."""
+    if has_groups(quorums):
+        raise LocalError(f"{GROUPS_IGNORED}; use b and t in place of levels, or local contents")
 
 
 def with_contents(cluster: Cluster, key: bytes | None = None) -> Cluster:

@@ -128,11 +128,13 @@ def _record_failure(cluster: "Cluster", request: ServeRequest, error: Exception)
 
 def be_replica(request: ServeRequest) -> int:
     """Run a replica until SIGTERM or SIGINT, and return the exit code."""
+    from qunfs.admin.server_groups import check_groups
     from qunfs.cluster import fork_check, load
     from qunfs.daemons.loopback_check import loopback_warnings
     from qunfs.host import directory_tracking, disks, serve_options
 
     cluster = load(request.directory)
+    cluster._claim_directory()
     if systemd_notify.is_awaited() and processes.is_retired(cluster, request.server):
         log_to_standard_error()
         status = f"a resize has retired this machine's server {request.server}; its unit can be disabled"
@@ -151,6 +153,8 @@ def be_replica(request: ServeRequest) -> int:
         throttle = log_to_standard_error()
         processes.raise_descriptor_limit()  # The block server inherits it.
         cluster = fork_check.checked(cluster).require_set(cluster.server_set)
+        if warning := check_groups(cluster, request.server):
+            logging.getLogger("qunfs.server").warning("%s", warning)
         directory_tracking.hold(cluster.run_directory)
         make_logs_private(processes.log_directory(cluster))  # Under systemd, nothing else opens a log there.
         serve_options.record(cluster, request.server, request.durability, request.metrics)

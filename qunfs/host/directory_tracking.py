@@ -5,10 +5,10 @@ A serving process keeps ``DIR/run`` open.  The kernel's path for an open file fo
 
 import contextlib
 import os
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.open_files import open_files
 from qunfs.base.paths import make_folder
 
 _DELETED: Final = " (deleted)"
@@ -55,11 +55,3 @@ def holds_deleted(pid: int, run: Path) -> bool:
     """Return whether a process holds a run directory that was deleted from this path."""
     deleted = os.path.realpath(run) + _DELETED
     return any(target == deleted for _, target in open_files(pid))
-
-
-def open_files(pid: int) -> Iterator[tuple[str, str]]:
-    """Yield (link, target) for each entry of /proc/PID/fd, or nothing if the process is gone or another user's."""
-    with contextlib.suppress(OSError), os.scandir(f"/proc/{pid}/fd") as links:
-        for link in links:
-            with contextlib.suppress(OSError):
-                yield link.path, os.readlink(link.path)

@@ -18,6 +18,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
+from qunfs.base.open_files import open_files
 from qunfs.base.own_code import daemon_environment, module_words, python_command
 from qunfs.base.paths import absolute, make_folder, open_for_appending, open_log, read_small, replacing, write_draft
 from qunfs.base.system_errors import process_remedy
@@ -378,7 +379,7 @@ def listens(pid: int, port: int) -> bool:
 
     Reading the socket tables takes milliseconds, so it is skipped while the process has no socket.
     """
-    held = {target for _, target in directory_tracking.open_files(pid)}
+    held = {target for _, target in open_files(pid)}
     return any(link.startswith("socket:") for link in held) and any(link in held for link in _listening(port))
 
 

@@ -1,14 +1,22 @@
 """Clusters whose servers are divided into groups: a recursive threshold in cluster.toml."""
 
+import io
 import re
+import tarfile
 from pathlib import Path
 
 import pytest
 
-from qunfs.cluster import Cluster, create, load
+from qunfs.admin.server_groups import check_groups
+from qunfs.admin.servers import start
+from qunfs.cluster import Cluster, bundling, config_updates, create, load
+from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
+from qunfs.server.store import open_store
+from tests.support.commands import ASYNC, here
+from tests.support.programs import said
 
 pytestmark = pytest.mark.full
 
@@ -66,6 +74,38 @@ def test_levels_that_make_no_sense_are_refused(made: Cluster, tmp_path: Path, le
     path.write_text(re.sub(r"(?m)^levels = .*$", levels, (made.directory / "cluster.toml").read_text()))
     with pytest.raises(LocalError, match=re.escape(f"{path}: {complaint}")):
         load(tmp_path)
+
+
+def test_replicated_contents_are_refused(made: Cluster, tmp_path: Path) -> None:
+    with pytest.raises(LocalError, match="levels"):
+        create(tmp_path / "c", levels=LEVELS, clients=1, contents="replicated")
+    with pytest.raises(LocalError, match="levels"):
+        config_updates.enable_contents(made.directory)
+    assert not (tmp_path / "c").exists()
+    assert load(made.directory) == made
+    assert not list(made.directory.glob("clients/*/contents.key"))
+
+
+def test_only_a_cluster_that_has_run_starts_with_replicated_contents(tmp_path: Path) -> None:
+    path = create(tmp_path / "c", b=0, t=5, clients=1, contents="replicated").directory / "cluster.toml"
+    path.write_text(path.read_text().replace("b = 0\nt = 5\n", "levels = [[0, 1], [0, 1]]\n"))
+    edited = load(path.parent)
+    with pytest.raises(LocalError, match="levels"):
+        here("up", edited.directory)
+    assert "levels" in said("serve", edited.directory, "--server", 0, code=1)
+    assert not edited.data_directory(0).exists()
+
+    open_store(edited.data_directory(0), {}).close()
+    with tarfile.open(fileobj=io.BytesIO(bundling.bundle(edited, [1], []))) as archive:
+        archive.extractall(tmp_path / "empty", filter="tar")
+    with pytest.raises(LocalError, match="levels"):
+        check_groups(load(tmp_path / "empty"), 1)
+    warnings: list[str] = []
+    try:
+        start(edited, [0], ASYNC, lambda _: None, warnings.append)
+        assert warnings == [check_groups(load(tmp_path / "empty"), 1)]
+    finally:
+        processes.stop(edited, [0])
 
 
 def test_too_many_servers_are_refused(tmp_path: Path) -> None:

@@ -13,12 +13,13 @@ import trio
 
 from qunfs import cluster
 from qunfs.admin.servers import stop_upkeep, upkeep_pid
+from qunfs.base.open_files import open_files
 from qunfs.client.driver.registers import open_registers
 from qunfs.cluster import Cluster
 from qunfs.cluster.file import text_of
 from qunfs.cluster.times import parse_times
 from qunfs.daemons import upkeep_run
-from qunfs.host import directory_tracking, processes
+from qunfs.host import processes
 from qunfs.maintenance.upkeep import job_records, notices
 from qunfs.maintenance.upkeep.garbage_collection import collect
 from qunfs.maintenance.upkeep.schedule import JobRecord
@@ -94,7 +95,7 @@ def test_a_period_outlasts_a_restart_and_upkeep_does_not_outlast_its_cluster(sma
     assert not first.has_run
 
     pid = upkeep_pid(small)
-    eventually(lambda: str(small.run_directory) in dict(directory_tracking.open_files(pid)).values())
+    eventually(lambda: str(small.run_directory) in dict(open_files(pid)).values())
     processes.stop(small, [0])
     shutil.rmtree(small.run_directory)
     assert processes.wait_gone([pid], 120) == []

@@ -1,0 +1,31 @@
+"""Keep a new cluster from starting with both ``levels`` and replicated contents, and let an existing one run."""
+
+from contextlib import suppress
+
+from qunfs.cluster import Cluster
+from qunfs.cluster.replication_setup import GROUPS_IGNORED, has_groups, require_no_groups
+from qunfs.protocol.model.errors import LocalError
+
+
+def check_groups(cluster: Cluster, server: int) -> str | None:
+    """Raise LocalError if a server would be the first of such a cluster.  If the cluster exists, return a warning."""
+    if not (cluster.replicates_contents and has_groups(cluster.quorums)):
+        return None
+    if not _has_run(cluster, server):
+        require_no_groups(cluster.quorums)
+    return f"warning: {GROUPS_IGNORED}; only the loss of any {cluster.t} servers is safe"
+
+
+def _has_run(cluster: Cluster, server: int) -> bool:
+    """Return whether the cluster has ever run.  No server of a new one can start, so any that answers is proof."""
+    # Import late, because these would slow the start of every replica.
+    from qunfs.admin.health.direct_queries import status_of_others
+    from qunfs.admin.health.replicas import has_data
+
+    if cluster.server_set > 1:
+        return True
+    if any(has_data(cluster, one) or cluster.blocks_marker(one).exists() for one in range(cluster.n)):
+        return True
+    with suppress(LocalError):  # The server cannot start with these keys, and will report that itself.
+        return bool(status_of_others(cluster, server).replicas)
+    return True

@@ -1,0 +1,138 @@
+"""A copy of a cluster's directory cannot act on the original, while a bundle or a moved directory can."""
+
+import io
+import json
+import os
+import shlex
+import shutil
+import subprocess
+import tarfile
+from pathlib import Path
+
+import pytest
+import trio
+
+import qunfs
+from qunfs.admin.servers import running_here, upkeep_pid
+from qunfs.cluster import bundling, create, load
+from qunfs.cluster.origin import ORIGIN, IsCopy
+from tests.support.clusters import ASYNC, up
+from tests.support.commands import here, run_here
+from tests.support.programs import qunfs as command
+
+
+@pytest.fixture
+def c(tmp_path: Path) -> Path:
+    return create(tmp_path / "c", b=0, clients=2, contents="replicated").directory
+
+
+def copied(source: Path, name: str = "copy") -> Path:
+    return shutil.copytree(source, source.with_name(name))
+
+
+def works(directory: Path) -> bool:
+    try:
+        return bool(load(directory).client_tls())
+    except IsCopy:
+        return False
+
+
+def test_a_copy_is_refused_and_so_is_its_copy(c: Path) -> None:
+    copy = copied(c)
+    assert [works(one) for one in (copy, copied(copy, "second"), c)] == [False, False, True]
+
+
+def test_the_api_and_servers_refuse_a_copy(c: Path) -> None:
+    async def connect() -> None:
+        async with qunfs.connect(copy):
+            pass
+
+    copy = load(copied(c))
+    for attempt in (lambda: trio.run(connect), lambda: qunfs.start_cluster(copy), lambda: copy.server_tls(0)):
+        with pytest.raises(IsCopy):
+            attempt()
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "up {}",
+        "client remove {} client-2 --yes",
+        "server replace {} 0 --force --yes",
+        "rebuild {} --server 0 --from-nothing --force --yes",
+        "bundle {} --client client-1 -o -",
+    ],
+)
+def test_commands_refuse_a_copy(c: Path, line: str) -> None:
+    with pytest.raises(IsCopy):
+        here(*line.format(copied(c)).split())
+
+
+def test_a_link_and_a_bundle_are_no_copies(c: Path) -> None:
+    (link := c.with_name("link")).symlink_to(c)
+    with tarfile.open(fileobj=io.BytesIO(bundling.bundle(load(c), [], ["client-1"]))) as archive:
+        archive.extractall(far := c.with_name("far"), filter="tar")
+    assert works(link)
+    assert works(far)
+
+
+def test_a_renamed_directory_stays_the_original(c: Path) -> None:
+    moved = c.rename(c.with_name("moved"))
+    copied(moved, "c")
+    assert works(moved)
+    assert not works(copied(moved))
+
+
+def test_a_move_to_another_disk_works_even_if_the_old_path_is_reused(c: Path) -> None:
+    moved = copied(c, "moved")
+    shutil.rmtree(c)
+    assert works(moved)
+    create(c, b=0)
+    assert works(moved)
+
+
+def test_a_restored_directory_becomes_the_original(c: Path) -> None:
+    backup = copied(c, "backup")
+    broken = c.rename(c.with_name("broken"))
+    assert works(copied(backup, "c"))
+    assert not works(backup)
+    assert not works(broken)
+
+
+def test_the_remedy_puts_the_copy_in_place_of_the_original(c: Path) -> None:
+    with pytest.raises(IsCopy) as refusal:
+        load(copy := copied(c)).client_tls()
+    subprocess.run(shlex.split(str(refusal.value).rpartition(" && ")[2]), check=True)
+    assert works(copy)
+    assert not (c / "cluster.toml").exists()
+
+
+def test_the_first_format_is_read(c: Path) -> None:
+    copy = copied(c)
+    (copy / ORIGIN).write_text(f'{{"path": {json.dumps(str(c))}, "inode": {c.stat().st_ino}}}\n')
+    assert not works(copy)
+
+
+@pytest.mark.parametrize("text", ["", "[]", '{"path": 1, "inode": 1}', '{"path": "\\u0000", "inode": 1}'])
+def test_a_damaged_record_locks_nobody_out(c: Path, text: str) -> None:
+    (c / ORIGIN).write_text(text)
+    assert works(c)
+
+
+@pytest.mark.full
+def test_a_running_cluster_gets_a_record_and_is_found_after_a_move(c: Path) -> None:
+    (c / ORIGIN).unlink()
+    copy, moved = c.with_name("copy"), c.with_name("moved")
+    with up(c, *ASYNC):
+        os.rename(c, moved)
+        try:
+            subprocess.run(["cp", "-al", moved, copy], check=True)
+            assert not works(copy)
+            assert "is a copy of" in command("serve", copy, "--server", 0).stderr
+        finally:
+            os.rename(moved, c)
+        run_here("down", copy)
+        assert running_here(load(c)) == [0]
+        assert upkeep_pid(load(c))
+    dumped = here("dump", copy, c.with_name("dump"), "--salvage")
+    assert dumped[0] == 0, dumped
