@@ -71,7 +71,7 @@ def test_commands_refuse_a_copy(c: Path, line: str) -> None:
 def test_a_link_and_a_bundle_are_no_copies(c: Path) -> None:
     (link := c.with_name("link")).symlink_to(c)
     with tarfile.open(fileobj=io.BytesIO(bundling.bundle(load(c), [], ["client-1"]))) as archive:
-        archive.extractall(far := c.with_name("far"), filter="tar")
+        archive.extractall(far := c.with_name("far"))  # noqa: S202 - our own archive
     assert works(link)
     assert works(far)
 
@@ -124,15 +124,15 @@ def test_a_running_cluster_gets_a_record_and_is_found_after_a_move(c: Path) -> N
     (c / ORIGIN).unlink()
     copy, moved = c.with_name("copy"), c.with_name("moved")
     with up(c, *ASYNC):
+        subprocess.run(["cp", "-al", c, copy], check=True)
+        run_here("down", copy)
+        assert running_here(load(c)) == [0]
+        assert upkeep_pid(load(c))
         os.rename(c, moved)
         try:
-            subprocess.run(["cp", "-al", moved, copy], check=True)
             assert not works(copy)
             assert "is a copy of" in command("serve", copy, "--server", 0).stderr
         finally:
             os.rename(moved, c)
-        run_here("down", copy)
-        assert running_here(load(c)) == [0]
-        assert upkeep_pid(load(c))
     dumped = here("dump", copy, c.with_name("dump"), "--salvage")
     assert dumped[0] == 0, dumped
