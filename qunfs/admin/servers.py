@@ -18,7 +18,7 @@ from qunfs.base.formatting import named
 from qunfs.base.own_code import python_command
 from qunfs.base.paths import give_to_owner, is_root_visiting, open_log
 from qunfs.cluster import Cluster
-from qunfs.host import directory_tracking, disks, processes, systemd_units
+from qunfs.host import disks, processes, systemd_units
 from qunfs.maintenance.upkeep.schedule import keeper_here
 from qunfs.protocol.model.errors import LocalError
 
@@ -141,7 +141,7 @@ def stop_upkeep(cluster: Cluster) -> None:
     systemd_units.control_upkeep(cluster, "stop")
     pid = upkeep_pid(cluster)
     # A copy of the directory that was made of hard links shares the pid file and its lock.
-    if pid is not None and directory_tracking.holds(pid, cluster.run_directory) is not False:
+    if pid is not None and processes.works_in(pid, cluster):
         # Kill its children too.  A gc, scrub or snapshot may safely be interrupted at any point.
         processes.send_signal(-pid, signal.SIGKILL)
         processes.wait_gone([pid], processes.STOP_SECONDS_MAX)

@@ -372,11 +372,7 @@ class Cluster:
         return PeerDirectory(servers | clients, self.version, self.protocol)
 
     def server_tls(self, server: int) -> TlsIdentity:
-        """Return a server's TLS identity.  Raises LocalError if its files are missing, not private, or wrong.
-
-        Every connection needs such an identity, so this also refuses a copy of the cluster's directory.
-        """
-        self._require_original()
+        """Return a server's TLS identity.  Raises LocalError if its files are missing, not private, or wrong."""
         directory = self.server_directory(server)
         if self.servers[server].has_card and not os.path.exists(directory):
             raise LocalError(
@@ -386,7 +382,6 @@ class Cluster:
 
     def client_tls(self, name: str | None = None) -> TlsIdentity:
         """Return a client's TLS identity.  Raises LocalError like :meth:`server_tls`."""
-        self._require_original()
         client = self.client(name)
         directory = self.client_directory(client.name)
         if not directory.is_dir():

@@ -77,6 +77,7 @@ def serve_alone(cluster: Cluster) -> None:
 
     Raises LocalError if there is none to start.
     """
+    cluster._claim_directory()
     servers = [server for server in range(cluster.n) if cluster.is_here(server) and not block_pid(cluster, server)]
     if not servers:
         raise LocalError("all block servers of this machine run already, or it has none; see: qunfs status")

@@ -295,7 +295,7 @@ def test_status_says_why_replicas_do_not_answer_a_client_that_was_removed(six: C
 
 def test_a_removed_client_does_not_come_back_with_the_file_of_a_machine_that_missed_it(tmp_path: Path) -> None:
     ours = create(tmp_path / "ours", b=0, clients=["ann", "lost"], contents="replicated").directory
-    missed = shutil.copytree(ours, tmp_path / "missed", ignore=shutil.ignore_patterns("servers"))
+    missed = shutil.copytree(ours, tmp_path / "missed", ignore=shutil.ignore_patterns("servers", "origin"))
     try:
         done("up", ours, "--durability", "async")
         done("client", "remove", ours, "lost", "--yes")

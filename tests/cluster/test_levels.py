@@ -14,7 +14,6 @@ from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.model.recursive_quorum import recursive_threshold
-from qunfs.server.store import open_store
 from tests.support.commands import ASYNC, here
 from tests.support.programs import said
 
@@ -95,7 +94,7 @@ def test_only_a_cluster_that_has_run_starts_with_replicated_contents(tmp_path: P
     assert "levels" in said("serve", edited.directory, "--server", 0, code=1)
     assert not edited.data_directory(0).exists()
 
-    open_store(edited.data_directory(0), {}).close()
+    edited.blocks_marker(0).touch()
     with tarfile.open(fileobj=io.BytesIO(bundling.bundle(edited, [1], []))) as archive:
         archive.extractall(tmp_path / "empty")  # noqa: S202 - our own archive
     with pytest.raises(LocalError, match="levels"):

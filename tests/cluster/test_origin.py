@@ -32,9 +32,10 @@ def copied(source: Path, name: str = "copy") -> Path:
 
 def works(directory: Path) -> bool:
     try:
-        return bool(load(directory).client_tls())
+        load(directory)._require_original()
     except IsCopy:
         return False
+    return True
 
 
 def test_a_copy_is_refused_and_so_is_its_copy(c: Path) -> None:
@@ -48,7 +49,7 @@ def test_the_api_and_servers_refuse_a_copy(c: Path) -> None:
             pass
 
     copy = load(copied(c))
-    for attempt in (lambda: trio.run(connect), lambda: qunfs.start_cluster(copy), lambda: copy.server_tls(0)):
+    for attempt in (lambda: trio.run(connect), lambda: qunfs.start_cluster(copy)):
         with pytest.raises(IsCopy):
             attempt()
 
@@ -57,6 +58,8 @@ def test_the_api_and_servers_refuse_a_copy(c: Path) -> None:
     "line",
     [
         "up {}",
+        "status {}",
+        "contents serve {}",
         "client remove {} client-2 --yes",
         "server replace {} 0 --force --yes",
         "rebuild {} --server 0 --from-nothing --force --yes",
@@ -101,7 +104,7 @@ def test_a_restored_directory_becomes_the_original(c: Path) -> None:
 
 def test_the_remedy_puts_the_copy_in_place_of_the_original(c: Path) -> None:
     with pytest.raises(IsCopy) as refusal:
-        load(copy := copied(c)).client_tls()
+        load(copy := copied(c))._require_original()
     subprocess.run(shlex.split(str(refusal.value).rpartition(" && ")[2]), check=True)
     assert works(copy)
     assert not (c / "cluster.toml").exists()

@@ -87,6 +87,7 @@ class RequestBatch:
 
     def run(self, cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], to_blocks: bool) -> None:
         """Send the requests, and wait until each server has replied, failed or timed out."""
+        cluster._require_original()
         with closing(Reactor(self, keys, cluster.peers, messages.LIMITS if to_blocks else DEFAULT_LIMITS)) as reactor:
             self._undialled = sorted(servers)
             self._awaited = dict.fromkeys(self._undialled, time.monotonic())

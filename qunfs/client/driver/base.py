@@ -114,6 +114,7 @@ class ClientNetworkDriver(ABC, Generic[M]):
     """Called in a task with True before it waits for an operation and False after, and with whether that is short."""
 
     def __init__(self, cluster: Cluster, principal: Principal, client: M, servers: int) -> None:
+        cluster._require_original()
         self._cluster, self._principal, self._client, self._servers = cluster, principal, client, range(servers)
         self._is_closed = self._is_left_behind = False
         self._resize_probe: ResizeProbe | None = None

@@ -119,7 +119,7 @@ def test_a_client_that_will_not_do_is_named(desk, client, why):
 
 @needs_fuse
 def test_a_user_who_may_not_write_at_the_top_is_told(desk):
-    desk.run("cp -a /srv/c /srv/copy; rm -r /srv/copy/run; chown -R daemon: /srv/copy")
+    desk.run("cp -a /srv/c /srv/copy; rm -r /srv/copy/run /srv/copy/origin; chown -R daemon: /srv/copy")
     words = "qunfs bench postmark --cluster /srv/copy --in /srv/copy --client client-2"
     ended = desk.site.attempt("desk", f"cd /; setpriv --reuid daemon --regid daemon --clear-groups {words}")
     assert ended.returncode == 1

@@ -407,7 +407,7 @@ def test_a_client_with_all_rights_can_do_nothing_that_the_keys_can(running):
 
 def test_keys_that_a_client_has_made_for_itself_seal_nothing(tmp_path):
     made = cluster.create(tmp_path / "c", b=0, clients=1, contents="replicated")
-    shutil.copytree(made.directory, tmp_path / "own", ignore=shutil.ignore_patterns("servers"))
+    shutil.copytree(made.directory, tmp_path / "own", ignore=shutil.ignore_patterns("servers", "origin"))
     forged = as_key(resizing.begin(tmp_path / "own", threshold(0)), "seal")
     old = resizing.begin(made.directory, threshold(0))
     assert forged.client().index == old.resize.seal.index

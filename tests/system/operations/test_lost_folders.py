@@ -195,7 +195,9 @@ def test_the_directory_may_be_moved_or_copied(tmp_path):
     with up(new):
         assert not lost(new)
         # Another machine's directory has the keys, but not the folder.
-        other = shutil.copytree(new, tmp_path / "other", ignore=shutil.ignore_patterns("contents", "run", "servers"))
+        other = shutil.copytree(
+            new, tmp_path / "other", ignore=shutil.ignore_patterns("contents", "run", "servers", "origin")
+        )
         with mounted(new, tmp_path / "m"):
             pass
         assert not lost(other)
