@@ -6,19 +6,22 @@ import stat
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, BinaryIO, Final
 
 import typer
 
-from qunfs.base.formatting import counted
 from qunfs.base.paths import creating, replacing, sync_directory
+from qunfs.base.quantities import parse_period
 from qunfs.cli.options import ClientName, ClusterDirectory, Wait, duration_option
 from qunfs.cli.output import say
 from qunfs.cli.progress import finished, working
+from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from qunfs.client.driver.client import QuClient
+    from qunfs.cluster import Cluster
     from qunfs.maintenance.dump.writing import DumpStats
     from qunfs.nfs.service import MetadataService
 
@@ -37,6 +40,10 @@ def dump(
             help="How long to try for a point-in-time dump; see docs/guides/backup.md.",
         ),
     ] = 30.0,
+    keep: Annotated[
+        str | None,
+        typer.Option(metavar="DURATION", help="How long to keep its replicated contents, such as 4w; 7d by default."),
+    ] = None,
     client: ClientName = None,
     wait: Wait = 30.0,
     snapshot: Annotated[
@@ -53,7 +60,8 @@ def dump(
     """Write all metadata to a file, for qunfs load.
 
     The dump has names, attributes, links, extended attributes and the location of each file's contents, but not the
-    contents themselves.  FILE appears only when it is complete.  Mounts can stay in use meanwhile.
+    contents themselves.  It also has the Python API's registers and objects.  A snapshot keeps its replicated contents
+    at the block servers.  FILE appears only when it is complete.  Mounts can stay in use meanwhile.
 
     \b
     Example:
@@ -61,78 +69,97 @@ def dump(
       qunfs dump c | gzip > names.dump.gz
       qunfs dump c names.dump --salvage --data /mnt/disk3/data
 
-    Exit codes: 0 written; 4 written, but something was left out, moved aside, corrected or is uncertain;
-    1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    Exit codes: 0 written; 4 written, but something was left out, moved aside, corrected or is uncertain, or its
+    contents cannot be kept; 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.contents import snapshot_client
+    from qunfs.admin.dump_protection import BlockProtector
     from qunfs.admin.session import run_as
-    from qunfs.cli import snapshot_operations
+    from qunfs.cli import dump_reports, snapshot_operations
     from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
     from qunfs.protocol.client.lease_exemptions import View
 
-    if (salvage and snapshot is not None) or (data and not salvage):
-        raise typer.BadParameter("--data needs --salvage, and --salvage excludes --snapshot")
+    if (salvage and (snapshot is not None or keep is not None)) or (data and not salvage):
+        raise typer.BadParameter("--data needs --salvage, and --salvage excludes --snapshot and --keep")
     if salvage:
         raise typer.Exit(_salvage(directory, file, data or []))
+    asked_s = _period_s(keep)
+    omissions: list[str] = []
     with working(EXIT_FAILED) as on_progress:
         cluster = load(directory)
         name = (
             superuser_of(cluster, client, changes=False).name if snapshot is None else snapshot_client(cluster, client)
         )
+        protector = BlockProtector(cluster, name, wait, _keep_s(cluster, name, asked_s), on_progress)
         with _output(file) as out:
 
             async def work(core: "QuClient", _: "MetadataService") -> "DumpStats":
                 from qunfs.maintenance.dump.taking import Dump
                 from qunfs.maintenance.scan.namespace_loss import require_no_loss
                 from qunfs.maintenance.scan.object_lists import may_have_own_objects
+                from qunfs.protocol.model.protocol_numbers import WHOLE_DUMPS
 
                 await require_no_loss(core)
-                if await may_have_own_objects(core, cluster.quorums):
-                    say("warning: a dump leaves out the objects of your own types")
-                return await Dump(core, cluster.quorums, on_progress, still, cluster.key_fingerprint).write(out)
+                if cluster.protocol < WHOLE_DUMPS and await may_have_own_objects(core, cluster.quorums):
+                    omissions.append("the objects of your own types are left out until: qunfs upgrade DIR --finish")
+                protect = partial(protector.take_snapshot, core)
+                job = Dump(core, cluster.quorums, on_progress, still, cluster.key_fingerprint, protect)
+                return await job.write(out)
 
             if snapshot is None:
                 written = finished(run_as(cluster, name, wait, on_progress, work, View.START))
             else:
-                written = snapshot_operations.dump(cluster, name, wait, snapshot, out, on_progress)
-    _print_summary(written, snapshot is not None)
-    if written.left_out or written.mended or written.set_aside:
+                written = snapshot_operations.dump(cluster, name, wait, snapshot, protector, out, on_progress)
+    dump_reports.tell_written(written, snapshot is not None)
+    for line in omissions:
+        say(line)
+    dump_reports.tell_blocks(cluster, name, written, protector.failure)
+    # A read-only client can never keep blocks, so for its scripts that is no news.
+    is_unprotected = protector.failure and cluster.client(name).rights == "rw"
+    if written.has_flaws or omissions or is_unprotected:
         raise typer.Exit(EXIT_UNSOUND)
+
+
+def _period_s(keep: str | None) -> float | None:
+    try:
+        return None if keep is None else parse_period(keep)
+    except LocalError as error:
+        raise typer.BadParameter(str(error), param_hint="--keep") from error
+
+
+def _keep_s(cluster: "Cluster", client: str, asked_s: float | None) -> float:
+    """Return how long to keep a dump's blocks.  Raise LocalError if the time that was asked for cannot be granted."""
+    from qunfs.admin.contents import snapshot_client
+    from qunfs.cli.snapshot import KEEP_S
+    from qunfs.maintenance.snapshots.pinning import require_within_keep_max
+
+    if asked_s is None:
+        return min(KEEP_S, cluster.times.keep_max_s)
+    snapshot_client(cluster, client, changes=True)
+    require_within_keep_max(cluster, asked_s)
+    return asked_s
 
 
 def _salvage(directory: Path, file: str, copies: list[Path]) -> int:
     import sqlite3
 
     from qunfs.admin.salvage import salvage
+    from qunfs.cli import dump_reports
     from qunfs.cluster import load
-    from qunfs.protocol.model.errors import LocalError
 
     with working(EXIT_FAILED) as on_progress, ExitStack() as stack:
         stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, signal.default_int_handler))
         try:
-            written, report = salvage(load(directory), copies, stack.enter_context(_output(file)), on_progress)
+            cluster = load(directory)
+            written, report = salvage(cluster, copies, stack.enter_context(_output(file)), on_progress)
         except sqlite3.OperationalError as error:  # Its own message would seem to blame a server's disk.
             raise LocalError(f"a temporary file failed ({error}): free space, or set TMPDIR") from error
     for line in report:
         say(line)
-    _print_summary(written, True, "")
-    return EXIT_UNSOUND if not written.moment or written.left_out or written.mended or written.set_aside else 0
-
-
-def _print_summary(written: "DumpStats", is_stored: bool, advice: str = "; qunfs fsck says which") -> None:
-    from qunfs.objects.fsck_methods import ASIDE
-
-    directories = "1 directory" if written.directories == 1 else f"{written.directories} directories"
-    say(f"{directories}, {counted(written.files, 'other object')}, {counted(written.names, 'name')}")
-    if not (written.moment or is_stored):
-        say("the tree is complete, but not as it was at one moment: files kept changing during the dump")
-    if written.set_aside:
-        say(f"{counted(written.set_aside, 'object')} in /{ASIDE.decode()}: constantly moved, or orphaned")
-    if written.left_out or written.mended:
-        done = f"{counted(written.left_out, 'name')} left out, {written.mended} counts and locations corrected"
-        cause = "has faults" if written.moment or is_stored else "has faults, or changed during the dump"
-        say(f"the namespace {cause}: {done}{advice}")
+    dump_reports.tell_written(written, True, "")
+    dump_reports.tell_blocks(cluster, "NAME", written, "salvage takes no snapshot, so start only the block servers")
+    return EXIT_UNSOUND if not written.moment or written.has_flaws else 0
 
 
 @contextmanager

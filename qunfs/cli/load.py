@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from qunfs.nfs.service import MetadataService
 
 EXIT_FAILED: Final = 1
+EXIT_INCOMPLETE: Final = 4
 
 
 def load(
@@ -36,10 +37,12 @@ def load(
       qunfs init d -b 2 && qunfs up d && qunfs load names.dump d
       zcat names.dump.gz | qunfs load - d
 
-    Exit codes: 0 loaded, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
+    Exit codes: 0 loaded; 4 loaded, except for some registers or objects of your own types; 1 failed (one line says
+    why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.contents import _post_missing
     from qunfs.admin.session import run_as
+    from qunfs.cli import dump_reports
     from qunfs.cluster import load as load_cluster
     from qunfs.cluster.credentials import superuser_of
     from qunfs.maintenance.dump.loading import Load, lines_of, verify
@@ -55,13 +58,12 @@ def load(
                 source.seek(start)
 
             async def work(core: "QuClient", _: "MetadataService") -> Load:
-                loading = Load(core, cluster.n, on_progress, of, cluster.key_fingerprint)
+                loading = Load(core, cluster.n, on_progress, of, cluster.key_fingerprint, cluster.protocol)
                 await loading.run(source, lambda: _post_missing(cluster, name))
                 return loading
 
             end = finished(run_as(cluster, name, wait, on_progress, work))
-    directories = "1 directory" if end.directories == 1 else f"{end.directories} directories"
-    say(f"{directories}, {counted(end.files, 'other object')}, {counted(end.names, 'name')}")
+    dump_reports.tell_counts(end.directories, end.files, end.names, end.own_objects, 0)
     if end.replicated:
         where = shlex.quote(str(directory))
         if not cluster.replicates_contents:
@@ -71,3 +73,9 @@ def load(
         elif not end.names_key:
             say("this dump does not say which contents key it needs: keep the old cluster until the next step is done")
         say(f"fetch the blocks of {counted(end.replicated, 'file')}: qunfs contents scrub {where} --quick --from OLD")
+        if end.protection:
+            say(f"in OLD, {dump_reports.kept_text(end.protection)}")
+    if end.kept_objects:
+        objects = counted(len(end.kept_objects), "object")
+        say(f"not loaded, since this cluster has another state of them: {objects} of your own types")
+        raise typer.Exit(EXIT_INCOMPLETE)

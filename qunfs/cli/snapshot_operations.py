@@ -7,9 +7,10 @@ from typing import BinaryIO, NamedTuple, TypeVar
 import trio
 
 from qunfs.admin.contents import as_job, impatient, open_catalog, snapshot_client, surveying
+from qunfs.admin.dump_protection import BlockProtector
 from qunfs.admin.session import run_as
 from qunfs.base.exception_groups import main_error
-from qunfs.base.formatting import in_words, moment_text
+from qunfs.base.formatting import in_words
 from qunfs.cli import snapshot_reports as reports
 from qunfs.cli.confirmation import confirm
 from qunfs.cli.contents_reports import naming_once
@@ -214,15 +215,18 @@ async def _approve(how: RestoreOptions, snapshot: Snapshot, sibling: Path | None
     return True
 
 
-def dump(cluster: Cluster, client: str, wait: float, name: str, file: BinaryIO, show: Show) -> DumpStats:
-    """Write a snapshot's metadata to ``file`` in dump format.  Errors propagate to the caller."""
+def dump(
+    cluster: Cluster, client: str, wait: float, name: str, protector: BlockProtector, file: BinaryIO, show: Show
+) -> DumpStats:
+    """Write a snapshot's metadata to ``file`` in dump format, and prolong the snapshot."""
 
     async def work(catalog: Catalog) -> DumpStats:
         snapshot = catalog.select(await _snapshots_in(catalog), name, None, say)
         with SubtreeCopy(catalog.open(snapshot), cluster.n, show) as tree:
-            say(f"snapshot {snapshot}; its blocks are kept until {moment_text(snapshot.until_ns)}")
+            say(f"snapshot {snapshot}; it has no registers and no objects of your own types")
             await tree.read(ROOT)
-            return await write_copy(tree, file, show, snapshot.head.moment, cluster.key_fingerprint)
+            protection = await protector.prolong(snapshot) if tree.has_roots() else None
+            return await write_copy(tree, file, show, snapshot.head.moment, cluster.key_fingerprint, protection)
 
     return trio.run(_with_catalog, cluster, client, wait, work)
 

@@ -35,6 +35,7 @@ def as_object(cluster: Cluster, snapshot: Snapshot) -> dict[str, Any]:
     head, listing = snapshot.head, snapshot.listing
     times = {"time": listing.at_ns / 1e9, "until": snapshot.until_ns / 1e9, "began": head.began_ns / 1e9}
     about = {"label": head.label, "clients": takers_of(cluster, listing.takers), "moment": head.moment}
+    about["for_dump"] = head.for_dump
     return {"id": snapshot.id, **times, **about, **{name: getattr(head, name) for name in _COUNTS}}
 
 
@@ -75,6 +76,7 @@ def tell_listed(cluster: Cluster, found: Sequence[Snapshot], before_s: float | N
     for one in snapshots:
         times = moment_text(one.listing.at_ns), moment_text(one.until_ns)[:-3]
         marks = [*["(not crash-consistent)"] * (not one.head.moment), *["(incomplete)"] * (any(one.head.flaws()))]
+        marks += ["(for a dump)"] * one.head.for_dump
         label = " ".join(filter(None, [one.head.label, *marks]))
         rows.append(
             (one.id, *times, ",".join(takers_of(cluster, one.listing.takers)) or "?", f"{one.head.files:,}", label)

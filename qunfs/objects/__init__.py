@@ -19,6 +19,7 @@ from qunfs.objects import (  # noqa: F401 - each module registers its methods
     lease,
     locks,
     naming,
+    own_object_loading,
     receipts,
     rename,
     resize_methods,

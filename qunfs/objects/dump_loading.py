@@ -49,8 +49,10 @@ from qunfs.objects.state import (
     unpack_header,
     xattr_key,
 )
+from qunfs.objects.writer_notes import is_loss_status
 from qunfs.objects.xattr import parse_xattr_name
 from qunfs.protocol.model.operation import TYPE_KEY, ObjectView
+from qunfs.protocol.model.protocol_numbers import PROTOCOL, WHOLE_DUMPS
 
 DUMP_BYTES: Final = 16
 """Length of the UUID that identifies a dump."""
@@ -118,7 +120,7 @@ def put(call: Invocation) -> None:
     for piece in pieces:
         obj = piece[0]
         try:
-            _put(call.views[obj], piece)
+            _put(call.views[obj], piece, call.protocol)
         except Refusal as refusal:
             raise Refusal(refusal.status, obj) from None
 
@@ -128,9 +130,9 @@ def _require_superuser(call: Invocation) -> None:
         raise Refusal(nfsstat3.NFS3ERR_PERM)
 
 
-def _put(view: ObjectView, piece: Any) -> None:
+def _put(view: ObjectView, piece: Any, protocol: int) -> None:
     obj, last, target, xattrs, parent, next_cookie, entries = piece
-    attributes = None if last is None else parse_attributes(obj, last, target)
+    attributes = None if last is None else parse_attributes(obj, last, target, protocol)
     stored = view.get(ATTRIBUTES_ROW)
     if stored is not None:  # An earlier, interrupted load has already stored this object completely.
         if attributes is not None and attributes.pack() != stored:
@@ -156,7 +158,7 @@ def _put(view: ObjectView, piece: Any) -> None:
             view.delete(DUMP_ROW)
 
 
-def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
+def parse_attributes(obj: int, argument: Any, target: bytes, protocol: int = PROTOCOL) -> Attributes:
     """Parse dumped attributes.  Refuse with INVAL unless they are valid for an object with this id."""
     is_extended = shape_of(argument) in _EXTENDED
     if not is_extended and shape_of(argument) not in _ATTRIBUTES:
@@ -164,6 +166,7 @@ def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
     kind, mode, nlink, uid, gid, size, major, minor, atime, mtime, ctime, store, generation = argument[:13]
     holes = sum(argument[13:14])
     directory = kind == _DIRECTORY
+    is_loss_note = protocol >= WHOLE_DUMPS and kind == _REGULAR and is_loss_status(major) and not minor
     if (
         kind not in _TYPES
         or is_directory(obj) != directory
@@ -172,7 +175,7 @@ def parse_attributes(obj: int, argument: Any, target: bytes) -> Attributes:
         or not (0 <= uid <= ID_MAX and 0 <= gid <= ID_MAX)
         or not (TIME_MIN <= atime <= TIME_MAX and TIME_MIN <= mtime <= TIME_MAX and TIME_MIN <= ctime <= CTIME_MAX)
         or not (0 <= major <= _WORD_MAX and 0 <= minor <= _WORD_MAX)
-        or (kind not in _DEVICES and (major or minor))
+        or (kind not in _DEVICES and not is_loss_note and (major or minor))
         or not (is_root(target, size) if store == REPLICATED else _is_target(kind, target))
         or not 0 <= holes <= (max(blocks_in(size), 0) if store == REPLICATED else 0)
     ):

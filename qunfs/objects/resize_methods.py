@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from qunfs.objects.ids import ATTRIBUTES_TYPE, DIRECTORY_TYPE, type_of
+from qunfs.objects.own_type_ids import OWN_TYPE, is_own
 from qunfs.objects.registry import REGISTRY
 from qunfs.protocol.model.operation import (
     FINAL_KEY,
@@ -21,6 +22,7 @@ from qunfs.protocol.model.operation import (
     ObjectView,
 )
 from qunfs.protocol.model.packing import pack
+from qunfs.protocol.model.protocol_numbers import WHOLE_DUMPS
 from qunfs.protocol.model.removal import LONG_AGO
 
 READ: Final = "move.read"
@@ -46,12 +48,14 @@ def read(views: Mapping[int, ObjectView], context: Context) -> bytes:
 def read_namespace(views: Mapping[int, ObjectView], context: Context) -> bytes:
     """Return a page of rows like :func:`read`, but with whole values and without replication metadata.
 
-    An object whose type is not the file system type that its id implies reads as empty.
+    An object whose type is not the one that its id implies, that of a file, directory or user-defined object, reads as
+    empty.
     """
     obj = context.objects[0]
     if views[obj].get(FINAL_KEY) is not None:
         return _REMOVED
-    if views[obj].get(TYPE_KEY) != type_of(obj).encode():
+    kind = OWN_TYPE if is_own(obj) and context.protocol >= WHOLE_DUMPS else type_of(obj)
+    if views[obj].get(TYPE_KEY) != kind.encode():
         return pack(([], None))
     return _page(views[obj], max(context.argument[0], FIRST_ROW), 0, 1 << 30)
 
@@ -99,5 +103,5 @@ def _put_page(view: ObjectView, start: bytes, stop: bytes | None, chunks: Any) -
 
 REGISTRY.register(Method(READ, 1, MethodClass.QUERY, read, raw=True))
 REGISTRY.register(Method(READ_NAMESPACE, 1, MethodClass.QUERY, read_namespace, raw=True, for_admins=True))
-REGISTRY.mirrored.update((DIRECTORY_TYPE.encode(), ATTRIBUTES_TYPE.encode()))
+REGISTRY.mirrored.update((DIRECTORY_TYPE.encode(), ATTRIBUTES_TYPE.encode(), OWN_TYPE.encode()))
 REGISTRY.register(Method(PUT, 1, MethodClass.UPDATE, put, grows=True, alone=True, raw=True))

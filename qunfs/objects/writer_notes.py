@@ -12,6 +12,7 @@ from qunfs.objects.argument_types import Nothing, fields
 from qunfs.objects.codes import ftype3, nfsstat3
 from qunfs.objects.invocation import Invocation, Node, Refusal, update
 from qunfs.objects.permissions import require_write
+from qunfs.objects.state import Attributes
 
 NOTE: Final = "attr.note"
 
@@ -41,7 +42,7 @@ def note(call: Invocation) -> None:
     """
     loss, author, pause_ms = call.argument
     attributes = call.node(call.only).attributes
-    is_valid = (loss or 0) in _LOSSES and 0 <= author < 1 << AUTHOR_BITS and abs(pause_ms) <= PAUSE_MS_MAX
+    is_valid = is_loss_status(loss or 0) and 0 <= author < 1 << AUTHOR_BITS and abs(pause_ms) <= PAUSE_MS_MAX
     if attributes.type != _REGULAR or not is_valid:
         raise Refusal(nfsstat3.NFS3ERR_INVAL)
     require_write(attributes, call.credentials)
@@ -54,6 +55,22 @@ def note(call: Invocation) -> None:
     elif loss == 0 and (is_alone or author == 0):
         word = 0
     attributes.rdev = (word, 0 if old_pause_ms == -pause_ms else max(old_pause_ms, pause_ms))
+
+
+def loss_note_only(attributes: Attributes) -> Attributes:
+    """Return attributes as a backup keeps them: with a file's loss status, but without its author and the pause.
+
+    Those two concern only the writers that are running.  ``attributes`` is changed in place.
+    """
+    if attributes.type == _REGULAR:
+        loss = attributes.rdev[0] & 0xFF
+        attributes.rdev = (loss if is_loss_status(loss) else 0, 0)
+    return attributes
+
+
+def is_loss_status(loss: int) -> bool:
+    """Return whether a number is 0, or a status with which a file can be marked."""
+    return loss in _LOSSES
 
 
 def refusal_for(loss: int, replaces: bool) -> nfsstat3:

@@ -18,6 +18,7 @@ from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT, TOPOLOGY, is_directory, new_id, type_of
 from qunfs.objects.lock_names import mailbox_of, revocation_list_of
 from qunfs.objects.locks import PUBLISH
+from qunfs.objects.own_type_ids import FIRST_OWN
 from qunfs.objects.revocations import GUARDED, UNLESS
 from qunfs.objects.state import ACCESS, unpack_attributes, unpack_header
 from qunfs.protocol.model.lease import LEASE_TYPE, is_lease_object, new_lease, next_serial, object_of
@@ -297,6 +298,13 @@ def _begin(tree: Tree) -> bytes:
     return _mostly([b"d" * 16], [b"d" * 15])
 
 
+def _own_pieces(tree: Tree) -> tuple[tuple[Any, ...]]:
+    """Mostly while a dump is loaded."""
+    tree.state.put(ROOT, b"m", _mostly([b"d" * 16], [None]))
+    rows = tuple((_mostly([b"Sa", b"Sb"], [b"", b"\0t", b"L"]), b"v") for _ in range(rng.randrange(3)))
+    return (((_mostly([FIRST_OWN + rng.randrange(3)], [COUNTER]), rows, rng.random() < 0.5),),)
+
+
 def _pieces(tree: Tree) -> tuple[tuple[Any, ...]]:
     """Some new objects, and now and then one that is there."""
     return (tuple(_piece(tree) for _ in range(rng.randrange(1, 4))),)
@@ -414,6 +422,7 @@ ARGUMENTS: dict[str, Callable[[Tree], Any]] = {
     "lease.step": lambda tree: (tree.serial, rng.choice([0, 0, 0, 1])),
     "lease.take": _nothing,
     "load.begin": _begin,
+    "load.own": _own_pieces,
     "load.put": _pieces,
     "lock.ask": lambda _: rng.choice(CLAIMS),
     "lock.hear": lambda _: rng.randrange(-1, 3),
@@ -444,6 +453,8 @@ def _named(tree: Tree, method: str, argument: Any) -> set[int]:
         return {"hear": {bell}, "ask": {file, bell}, "revoke": {file, bell, revocation_list_of(9)}}.get(name, {file})
     if kind == "once":
         return {_entry(tree)[0]} if name == "find" else _named(tree, name, argument[1])
+    if method == "load.own":
+        return {ROOT, *(piece[0] for piece in argument[0])}
     if kind == "load":
         return {ROOT} if name == "begin" else {piece[0] for piece in argument[0]}
     if kind == "fsck":
@@ -516,7 +527,7 @@ def outcomes(seed: int, cases: int) -> Iterator[str]:
         if case % (12 * len(methods)) == 0:
             tree = Tree(shared=rng.random() < 0.5)
         method = methods[case % len(methods)]
-        before = tree.all_rows() if method == "load.begin" else None  # the others need the root directory
+        before = tree.all_rows() if method in ("load.begin", "load.own") else None  # the others need the root directory
         argument = ARGUMENTS[method](tree)
         objects = _named(tree, method, argument)
         kind = rng.choice(["right", "right", "right", "wrong", "wrong", "wrong", "others", "spoilt"])

@@ -4,6 +4,7 @@ A dump holds metadata and the root hashes of files, but no file data. docs/refer
 
 * :mod:`taking` has ``Dump``, which reads the namespace through a mirror.  Read it first.
 * :mod:`copy` holds the objects in a temporary database in between.
+* :mod:`own_objects` reads and loads the objects of user-defined types.
 * :mod:`reading` fills such a database by walking a subtree, for comparing and restoring snapshots.
 * :mod:`salvage` fills it from stopped replicas' stores, as :mod:`version_choice` decides.
 * :mod:`writing` turns the database into lines, which :mod:`lines` encodes and parses.

@@ -5,7 +5,7 @@ It extends the scan database with each object's full metadata.
 
 import secrets
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from qunfs.maintenance.scan.namespace_database import ReadState, ScanDatabase, signed
@@ -16,7 +16,10 @@ from qunfs.objects.directory import is_dot, parse_name
 from qunfs.objects.fsck_methods import ASIDE
 from qunfs.objects.ids import ROOT, is_directory, is_valid, new_id
 from qunfs.objects.invocation import Refusal
+from qunfs.objects.own_object_loading import is_state_row
 from qunfs.objects.state import DIRECTORY_BYTES, Attributes, DirectoryHeader, Entry
+from qunfs.objects.writer_notes import loss_note_only
+from qunfs.protocol.model.change_feed_pages import ID_BYTES
 
 _SCHEMA: Final = (
     "CREATE TABLE copied (id INTEGER PRIMARY KEY, attributes BLOB, target BLOB)",
@@ -26,6 +29,7 @@ _SCHEMA: Final = (
     "CREATE TABLE links (id INTEGER PRIMARY KEY, count INTEGER)",
     "CREATE TABLE met (id INTEGER PRIMARY KEY, count INTEGER)",
     "CREATE TABLE nameless (id INTEGER PRIMARY KEY)",
+    "CREATE TABLE own (id BLOB, key BLOB, value BLOB, PRIMARY KEY (id, key)) WITHOUT ROWID",
 )
 _NAMED: Final = """
 FROM tree t CROSS JOIN entry e ON e.dir = t.id CROSS JOIN object o ON o.id = e.obj WHERE o.directory AND o.state = 1
@@ -69,11 +73,9 @@ def _is_valid_entry(name: bytes, entry: Entry) -> bool:
 def _row_of(attributes: fattr3) -> bytes:
     """Pack NFS attributes as a stored attributes row."""
     kind, mode, nlink, uid, gid, size, _, rdev, _, _, atime, mtime, ctime, store, generation = attributes
-    # A dump omits the data-loss flag and the request that writers pause, both kept in rdev.
-    if attributes.loss or attributes.pause_ms:
-        rdev = (0, 0)
     rest = (attributes.holes, *attributes.extension)
-    return Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation, *rest).pack()
+    stored = Attributes(kind, mode, nlink, uid, gid, size, rdev, atime, mtime, ctime, store, generation, *rest)
+    return loss_note_only(stored).pack()
 
 
 class NamespaceCopy(ScanDatabase):
@@ -150,6 +152,16 @@ class NamespaceCopy(ScanDatabase):
             elif key in (layout.TARGET_ROW, layout.ROOT_ROW):
                 self.take_target(obj, value)
 
+    def take_own_rows(self, rows: Iterable[tuple[int, bytes, bytes]]) -> None:
+        """Record rows of user-defined objects, each as id, key and value."""
+        wanted = ((obj.to_bytes(ID_BYTES), key, value) for obj, key, value in rows if is_state_row(key, value))
+        self._db.executemany("REPLACE INTO own VALUES (?, ?, ?)", wanted)
+
+    def own_rows(self) -> Iterator[tuple[int, bytes, bytes]]:
+        """Yield the id, key and value of each row of a user-defined object, in that order."""
+        for prefix, key, value in self.each("SELECT * FROM own ORDER BY id, key"):
+            yield int.from_bytes(prefix), key, value
+
     def _set_row(self, obj: int, row: bytes | None) -> None:
         """Replace an object's attributes row, and clear its target."""
         self._db.execute("INSERT OR REPLACE INTO copied VALUES (?, ?, NULL)", (obj, row))
@@ -162,6 +174,11 @@ class NamespaceCopy(ScanDatabase):
     def has_extensions(self) -> bool:
         """Return whether any object lies in a volume or has an ACL."""
         return any(row and layout.split_row(row)[1] for (row,) in self.each("SELECT attributes FROM copied"))
+
+    def has_loss_notes(self) -> bool:
+        """Return whether any file is marked as having lost data."""
+        query = "SELECT attributes FROM copied JOIN object USING (id) WHERE type = ? AND attributes IS NOT NULL"
+        return any(layout.unpack_attributes(row).rdev[0] for (row,) in self.each(query, int(ftype3.NF3REG)))
 
     # ---- changed objects
 

@@ -8,6 +8,7 @@ only 53 bits of a number.  ACLs are written in hex, as :mod:`qunfs.objects.acl` 
 import json
 import re
 from base64 import b64decode, b64encode
+from datetime import datetime
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
@@ -17,7 +18,11 @@ from qunfs.objects.directory import is_dot, parse_name
 from qunfs.objects.dump_loading import parse_attributes
 from qunfs.objects.ids import is_directory, is_valid
 from qunfs.objects.invocation import Refusal
+from qunfs.objects.own_object_loading import is_state_row
+from qunfs.objects.own_type_ids import is_own
 from qunfs.objects.state import DIRECTORY_BYTES, FIRST_COOKIE, Attributes, Extension
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.packing import pack
 
 FORMAT: Final = "qunfs dump 1"
 EXTENSIONS_SINCE: Final = 14
@@ -41,12 +46,21 @@ _MODE: Final = re.compile(r"[0-7]{4}")
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 _FINGERPRINT: Final = re.compile(r"[0-9a-f]{32}")
 _ROOT: Final = re.compile(r"[0-9a-f]{66}")
+_SNAPSHOT: Final = re.compile(r"[0-9a-f]{12,64}")
+_OBJECT_BYTES_MAX: Final = DEFAULT_LIMITS.argument_bytes_max - 256
 _ACLS: Final = ("acl", "default_acl")
 _REQUIRED: Final = object()
 
 
 class InvalidLine(ValueError):
     """The error for a line that is not valid in a dump."""
+
+
+class Protection(NamedTuple):
+    """The id of the snapshot that keeps a dump's blocks in the old cluster, and its expiry in ISO 8601 and UTC."""
+
+    snapshot: str
+    until: str
 
 
 class Header(NamedTuple):
@@ -58,6 +72,15 @@ class Header(NamedTuple):
     """Fingerprint of the key for the replicated contents.  None if there are none, and in dumps of earlier releases."""
     protocol: int = 0
     """The protocol that a cluster needs to load the dump, or 0 if any will do."""
+    protection: Protection | None = None
+
+
+class ObjectLine(NamedTuple):
+    """The line for some rows of a user-defined object.  A large object has several lines, in the order of the keys."""
+
+    obj: int
+    rows: tuple[tuple[bytes, bytes], ...]
+    is_last: bool
 
 
 class ObjectMetadata(NamedTuple):
@@ -109,7 +132,7 @@ def as_argument(attributes: Attributes) -> tuple[object, ...]:
     return (*numbers, a.atime, a.mtime, a.ctime, a.store, a.generation, *optional)
 
 
-Line = Header | Directory | EntryLine | TrailerLine
+Line = Header | ObjectLine | Directory | EntryLine | TrailerLine
 
 
 # ---- to JSON
@@ -134,10 +157,14 @@ def _fields(line: Line) -> dict[str, Any]:
     if isinstance(line, Directory):
         first = {"directory": _id(line.obj), "parent": _id(line.parent), "next_cookie": line.next_cookie}
         return {**first, **_item(line.item)}
+    if isinstance(line, ObjectLine):
+        rows = [[_text(key), _text(value)] for key, value in line.rows]
+        return {"object": _id(line.obj), "rows": rows, "last": line.is_last}
     if isinstance(line, Header):
         key = {} if line.key_fingerprint is None else {"key_fingerprint": line.key_fingerprint.hex()}
         needs = {"protocol": line.protocol} if line.protocol else {}
-        return {"format": FORMAT, "dump": str(UUID(bytes=line.dump)), "made": line.made, **key, **needs}
+        kept = {} if line.protection is None else line.protection._asdict()
+        return {"format": FORMAT, "dump": str(UUID(bytes=line.dump)), "made": line.made, **key, **needs, **kept}
     return {"end": True, **line._asdict()}
 
 
@@ -155,6 +182,8 @@ def _item(item: ObjectMetadata) -> dict[str, Any]:
             found["root"] = item.target.hex()
         if attributes.holes:
             found["holes"] = attributes.holes
+        if attributes.rdev[0]:
+            found["loss"] = attributes.rdev[0]
     elif attributes.type in _DEVICES:
         found["device"] = list(attributes.rdev)
     elif attributes.type == ftype3.NF3LNK:
@@ -196,6 +225,8 @@ def parse_line(line: bytes) -> Line:
             found: Line = _parse_name(fields)
         elif "directory" in fields:
             found = _parse_directory(fields)
+        elif "object" in fields:
+            found = _parse_object(fields)
         elif "end" in fields:
             found = _parse_end(fields)
         else:
@@ -274,7 +305,19 @@ def _parse_header(fields: _Fields) -> Header:
     key = bytes.fromhex(fields.matching("key_fingerprint", _FINGERPRINT)[0]) if "key_fingerprint" in fields else None
     made = fields.take("made", str)
     made.encode()  # JSON allows lone surrogates, which could not be printed.
-    return Header(UUID(fields.take("dump", str)).bytes, made, key, fields.take("protocol", int, 0))
+    protection = None
+    if "snapshot" in fields:
+        protection = Protection(fields.matching("snapshot", _SNAPSHOT)[0], fields.take("until", str))
+        datetime.fromisoformat(protection.until)
+    return Header(UUID(fields.take("dump", str)).bytes, made, key, fields.take("protocol", int, 0), protection)
+
+
+def _parse_object(fields: _Fields) -> ObjectLine:
+    obj = int(fields.matching("object", _ID)[0], 16)
+    rows = tuple([(_bytes(key), _bytes(value)) for key, value in fields.take("rows", list)])
+    if not is_own(obj) or not all(is_state_row(*row) for row in rows) or len(pack(rows)) > _OBJECT_BYTES_MAX:
+        raise InvalidLine("invalid id or rows of a user-defined object")
+    return ObjectLine(obj, rows, fields.take("last", bool))
 
 
 def _parse_end(fields: _Fields) -> TrailerLine:
@@ -308,6 +351,7 @@ def _parse_item(fields: _Fields, obj: int, kind: ftype3, links: int) -> ObjectMe
         assert len(store) in (0, STORE_BYTES)
         target = bytes.fromhex(fields.matching("root", _ROOT)[0]) if "root" in fields else b""
         holes = fields.take("holes", int, 0)
+        device = [fields.take("loss", int, 0), 0]
     elif kind is ftype3.NF3DIR:
         size = DIRECTORY_BYTES
     elif kind is ftype3.NF3LNK:

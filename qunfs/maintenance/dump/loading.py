@@ -3,6 +3,9 @@
 The root directory is written last, after the dump's end has been verified and all other objects are stored.  Until then
 no loaded file is visible, and an interrupted load can be rerun.  A *piece* is the packed record that carries an object,
 or a part of a large one, in an update.
+
+User-defined objects are visible as soon as they are stored.  So their lines wait in a temporary file until the dump's
+end has been verified.
 """
 
 import os
@@ -10,7 +13,8 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Itera
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from hashlib import sha256
-from typing import Any, BinaryIO, Final
+from tempfile import TemporaryFile
+from typing import Any, BinaryIO, Final, TypeVar
 
 import trio
 
@@ -19,11 +23,14 @@ from qunfs.maintenance.dump.lines import (
     EntryLine,
     Header,
     InvalidLine,
+    ObjectLine,
     ObjectMetadata,
+    Protection,
     TrailerLine,
     as_argument,
     parse_line,
 )
+from qunfs.maintenance.dump.own_objects import load_own_objects
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.types import ftype3, nfsstat3
@@ -34,6 +41,8 @@ from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
+
+T = TypeVar("T")
 
 LINE_BYTES_MAX: Final = 1 << 20
 """Upper bound on the length of a line.  At worst, 64 KiB of extended attributes, escaped as \\u0000, take 384 KiB."""
@@ -167,7 +176,7 @@ class Load:
     """A loader of one dump into a cluster.
 
     ``of`` is text with the total number of names, for progress messages.  ``key_fingerprint`` identifies the cluster's
-    contents key.
+    contents key, and ``protocol`` is the cluster's.
     """
 
     def __init__(
@@ -177,10 +186,16 @@ class Load:
         on_progress: Callable[[str], None],
         of: str = "",
         key_fingerprint: bytes | None = None,
+        protocol: int = PROTOCOL,
     ) -> None:
         self._core, self._n, self._on_progress = core, n, on_progress
         self._of = of
         self._key_fingerprint = key_fingerprint
+        self._protocol = protocol
+        self.protection: Protection | None = None
+        self.own_objects = 0
+        self.kept_objects: set[int] = set()
+        """Ids of the user-defined objects that were not loaded, because the cluster has another state of them."""
         self.names_key = False
         """True if the dump's header identifies the contents key that it needs."""
         self._batches = [_Batch() for _ in range(n)]
@@ -194,6 +209,21 @@ class Load:
 
         If any file has replicated contents, ``on_replicated`` is called before the files become visible.
         """
+        with TemporaryFile() as self._deferred:
+            end = await self._store_tree(file)
+            self.kept_objects = await load_own_objects(self._core, self._deferred_lines(ObjectLine))
+        assert self._open is not None
+        if self.replicated and on_replicated:
+            await on_replicated()
+        await self._finish(self._open, alone=True)  # Write the root directory, now that all else is stored.
+        return end
+
+    def _deferred_lines(self, kind: type[T]) -> Iterator[T]:
+        self._deferred.seek(0)
+        return (line for line in map(parse_line, self._deferred) if isinstance(line, kind))
+
+    async def _store_tree(self, file: BinaryIO) -> TrailerLine:
+        """Read and verify a dump, and store its files and directories except the root."""
         digest, number, end = sha256(), 0, None
         async with trio.open_nursery() as nursery:
             self._send, receive = trio.open_memory_channel[_Batch](0)
@@ -214,10 +244,6 @@ class Load:
                 for batch in self._batches:
                     if batch.pieces:
                         await self._send.send(batch)
-        assert self._open is not None
-        if self.replicated and on_replicated:
-            await on_replicated()
-        await self._finish(self._open, alone=True)  # Write the root directory, now that all else is stored.
         return end
 
     async def _take(self, number: int, line: bytes, digest: Callable[[], str]) -> TrailerLine | None:
@@ -237,6 +263,9 @@ class Load:
             self.directories += 1
         elif isinstance(parsed, EntryLine):
             await self._take_name(parsed)
+        elif isinstance(parsed, ObjectLine):
+            self._deferred.write(line)
+            self.own_objects += parsed.is_last
         elif isinstance(parsed, TrailerLine):
             self._expect(parsed, digest())
             return parsed
@@ -257,6 +286,9 @@ class Load:
         _require_key(header, self._key_fingerprint)
         if header.protocol > PROTOCOL:
             raise LocalError(f"this dump needs protocol {header.protocol}: load it with a newer release")
+        if header.protocol > self._protocol:
+            raise LocalError(f"this dump needs protocol {header.protocol}: first run qunfs upgrade DIR --finish")
+        self.protection = header.protection
         self.names_key = header.key_fingerprint is not None
         try:
             status, _ = await self._update("load.begin", [ROOT], pack(header.dump))

@@ -18,8 +18,9 @@ from qunfs.maintenance.dump.copy import NamespaceCopy
 from qunfs.maintenance.dump.version_choice import Choice, Disk, Offer, Version, VersionChooser
 from qunfs.maintenance.scan.namespace_database import ReadState, signed
 from qunfs.objects import state as layout
-from qunfs.objects.codes import ftype3
 from qunfs.objects.ids import ROOT, is_directory, is_valid, type_of
+from qunfs.objects.own_type_ids import OWN_TYPE, is_own
+from qunfs.objects.writer_notes import loss_note_only
 from qunfs.protocol.model.errors import DataLost, ObjectBuried, QunfsError
 from qunfs.protocol.model.history import ZERO, parse_candidate_untrusted
 from qunfs.protocol.model.operation import FINAL_KEY, TYPE_KEY
@@ -29,6 +30,8 @@ from qunfs.protocol.store.interface import StoreView, compare, patched
 from qunfs.protocol.store.object_cache import Genesis
 
 _PAGE: Final = 256
+_ID_END: Final = 1 << 64
+"""The modulus that turns SQLite's signed integers back into ids."""
 _SHOWN_MAX: Final = 50
 """Maximum number of paths that are reported for each kind of doubt."""
 _SCHEMA: Final = """
@@ -150,6 +153,8 @@ class Salvage:
         for count, (obj,) in enumerate(self._db.execute("SELECT DISTINCT obj FROM offer ORDER BY obj")):
             if is_valid(obj):
                 self._restore(copy, chooser, obj, False)
+            elif is_own(obj % _ID_END):
+                self._restore_own(copy, chooser, obj % _ID_END)
             on_progress(f"{count} objects compared")
         if not copy.rows("SELECT 1 FROM object WHERE id = ? AND state = 1", ROOT):
             copy.take_rows(ROOT, _as_dumped(ROOT, self._of(ROOT, None)))
@@ -178,17 +183,30 @@ class Salvage:
             self._doubt(RIVALS, obj)
         return True
 
+    def _restore_own(self, copy: NamespaceCopy, chooser: VersionChooser, obj: int) -> None:
+        """Put a user-defined object into the copy.  Rivals are not merged, as no method would have made that state."""
+        versions = chooser.choose(obj).versions
+        if not versions or (TYPE_KEY, OWN_TYPE.encode()) not in self._of(obj, versions[0]):
+            return
+        copy.take_own_rows((obj, key, value) for key, value in self._of(obj, versions[0]))
+        if len(versions) > 1 or not chooser.is_agreed(versions[0].holders):
+            self._doubt(ONE_WORD, obj)
+
     def _doubt(self, kind: str, obj: int) -> None:
-        self._db.execute("REPLACE INTO doubt VALUES (?, ?)", (kind, obj))
+        self._db.execute("REPLACE INTO doubt VALUES (?, ?)", (kind, signed(obj)))
 
     def doubts(self, copy: NamespaceCopy) -> list[str]:
         """Return lines that name the objects that are missing or uncertain."""
         lines = []
         for kind, count in self._db.execute("SELECT kind, count(*) FROM doubt GROUP BY kind"):
             some = self._db.execute("SELECT obj FROM doubt WHERE kind = ? LIMIT ?", (kind, _SHOWN_MAX))
-            lines += sorted(f"{kind}: {copy.path(obj)}" for (obj,) in some)
+            lines += sorted(f"{kind}: {_name_of(copy, obj % _ID_END)}" for (obj,) in some)
             lines += [f"{kind}: {count - _SHOWN_MAX} more"] * (count > _SHOWN_MAX)
         return lines
+
+
+def _name_of(copy: NamespaceCopy, obj: int) -> str:
+    return f"object {obj:016x} of your own type" if is_own(obj) else copy.path(obj)
 
 
 def _as_dumped(obj: int, rows: Iterable[Row]) -> Iterator[Row]:
@@ -198,9 +216,6 @@ def _as_dumped(obj: int, rows: Iterable[Row]) -> Iterator[Row]:
         if key == TYPE_KEY:
             is_typed = value == type_of(obj).encode()
         elif is_typed and key == layout.ATTRIBUTES_ROW:
-            attributes = layout.unpack_attributes(value)
-            if attributes.type == ftype3.NF3REG:
-                attributes.rdev = (0, 0)  # It holds the flag for lost data, which applies only to the live file.
-            yield key, attributes.pack()
+            yield key, loss_note_only(layout.unpack_attributes(value)).pack()
         elif is_typed and (is_directory(obj) or not key.startswith((layout.DIRECTORY_ROW, layout.ENTRY_ROWS))):
             yield key, value

@@ -1,6 +1,6 @@
 """Dump a namespace: read it, as a point-in-time view if possible, and write it to a file."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -11,10 +11,12 @@ from uuid import uuid4
 import trio
 
 from qunfs.maintenance.dump.copy import NamespaceCopy
-from qunfs.maintenance.dump.lines import EXTENSIONS_SINCE, Header
+from qunfs.maintenance.dump.lines import EXTENSIONS_SINCE, Header, Protection
+from qunfs.maintenance.dump.own_objects import MirrorWithOwnObjects
 from qunfs.maintenance.dump.writing import DumpStats, Writer
 from qunfs.maintenance.mirror.namespace import Mirror, MirrorClient
 from qunfs.protocol.model.change_feed_pages import ID_BYTES
+from qunfs.protocol.model.protocol_numbers import WHOLE_DUMPS
 from qunfs.protocol.model.quorum import QuorumSystem
 
 STILL_S: Final = 30.0
@@ -30,15 +32,22 @@ class Dump:
     still_s: float = STILL_S
     key_fingerprint: bytes | None = None
     """Fingerprint of the cluster's contents key."""
+    protect: Callable[[Mirror, bool], Awaitable[Protection | None]] | None = None
+    """A function that keeps the blocks of a mirror's files, if it can.  It is told whether they are of one moment."""
 
     async def write(self, file: BinaryIO) -> DumpStats:
         """Read the namespace and write the dump.  Raises OSError, and LocalError if the tree cannot be read."""
         with NamespaceCopy(self.quorums.n) as copy:
-            with closing(Mirror(self.quorums, self.on_progress)) as mirror:
+            with closing(MirrorWithOwnObjects(self.quorums, self.on_progress)) as mirror:
                 moment = await mirror.update(self.core, self.still_s)
                 set_aside = await fill_copy(copy, mirror, keeps_nameless=not moment)
-            written = await write_copy(copy, file, self.on_progress, moment, self.key_fingerprint)
+                copy.take_own_rows(mirror.own_rows())
+                protection = None
+                if self.protect and copy.has_roots():
+                    protection = await self.protect(mirror, moment)
+            written = await write_copy(copy, file, self.on_progress, moment, self.key_fingerprint, protection)
             written.set_aside = set_aside
+            written.torn_objects = len(mirror.torn)
             return written
 
 
@@ -61,10 +70,25 @@ async def fill_copy(copy: NamespaceCopy, mirror: Mirror, keeps_nameless: bool) -
 
 
 async def write_copy(
-    copy: NamespaceCopy, file: BinaryIO, on_progress: Callable[[str], None], moment: bool, key_fingerprint: bytes | None
+    copy: NamespaceCopy,
+    file: BinaryIO,
+    on_progress: Callable[[str], None],
+    moment: bool,
+    key_fingerprint: bytes | None,
+    protection: Protection | None = None,
 ) -> DumpStats:
     """Write a copy of a namespace to a file as a new dump."""
     made = datetime.now(UTC).isoformat(timespec="seconds")
-    protocol = EXTENSIONS_SINCE if copy.has_extensions() else 0
-    header = Header(uuid4().bytes, made, key_fingerprint if copy.has_roots() else None, protocol)
-    return await Writer(copy, file, on_progress, moment).write(header)
+    has_blocks = copy.has_roots()
+    header = Header(uuid4().bytes, made, key_fingerprint if has_blocks else None, _protocol_for(copy), protection)
+    written = await Writer(copy, file, on_progress, moment).write(header)
+    written.has_blocks = has_blocks
+    written.protection = protection
+    return written
+
+
+def _protocol_for(copy: NamespaceCopy) -> int:
+    """Return the protocol that a cluster needs to load a copy's dump, or 0 if any will do."""
+    if any(copy.own_rows()) or copy.has_loss_notes():
+        return WHOLE_DUMPS
+    return EXTENSIONS_SINCE if copy.has_extensions() else 0

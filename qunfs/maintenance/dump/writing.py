@@ -4,9 +4,11 @@ The output is a valid tree even if the namespace was damaged.  Dangling entries 
 recomputed from the entries that are written.  A sound namespace needs no such corrections.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from hashlib import sha256
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, BinaryIO, Final
 
 import trio
@@ -17,7 +19,9 @@ from qunfs.maintenance.dump.lines import (
     EntryLine,
     Header,
     Line,
+    ObjectLine,
     ObjectMetadata,
+    Protection,
     TrailerLine,
     as_argument,
     pack_line,
@@ -30,6 +34,10 @@ from qunfs.objects.state import DIRECTORY_BYTES, FIRST_COOKIE, Attributes, unpac
 from qunfs.protocol.model.errors import LocalError
 
 _PAGE: Final = 1024
+_LINE_BYTES: Final = 48 * 1024
+"""Size at which the rows of a user-defined object are split across lines, each of which must fit into an update."""
+_ROW_BYTES: Final = 8
+"""Maximum packed size of a row, excluding its key and value."""
 _DIRECTORY: Final = int(ftype3.NF3DIR)
 
 _NAMES: Final = """
@@ -59,6 +67,18 @@ class DumpStats:
     mended: int = 0
     set_aside: int = 0
     """Number of objects that were linked into a separate directory, because they kept moving or have no name."""
+    own_objects: int = 0
+    registers: int = 0
+    torn_objects: int = 0
+    """Number of user-defined objects whose rows are from different times."""
+    has_blocks: bool = False
+    """True if any file has replicated contents."""
+    protection: Protection | None = None
+
+    @property
+    def has_flaws(self) -> bool:
+        """True if something was left out, moved aside, corrected or mixed."""
+        return bool(self.left_out or self.mended or self.set_aside or self.torn_objects)
 
 
 class LineGenerator:
@@ -155,10 +175,26 @@ class LineGenerator:
         return ObjectMetadata(attributes, target, tuple(xattrs))
 
 
+def _lines_of_object(obj: int, rows: Iterable[tuple[bytes, bytes]]) -> Iterator[ObjectLine]:
+    """Yield the lines of a user-defined object.  A long value gets a line of its own."""
+    some: list[tuple[bytes, bytes]] = []
+    size = 0
+    for key, value in rows:
+        row_bytes = len(key) + len(value) + _ROW_BYTES
+        if some and size + row_bytes > _LINE_BYTES:
+            yield ObjectLine(obj, tuple(some), False)
+            some = []
+            size = 0
+        some.append((key, value))
+        size += row_bytes
+    yield ObjectLine(obj, tuple(some), True)
+
+
 class Writer:
     """A writer of a complete dump file, with header and checksum, from a copy of a namespace."""
 
     def __init__(self, copy: NamespaceCopy, file: BinaryIO, on_progress: Callable[[str], None], moment: bool) -> None:
+        self._copy = copy
         self._file, self._lines = file, LineGenerator(copy, self._put, on_progress, moment)
         self.written = self._lines.written
         self._digest = sha256()
@@ -166,6 +202,11 @@ class Writer:
     async def write(self, header: Header) -> DumpStats:
         """Write the whole dump.  Raises OSError, and LocalError if the root directory is unreadable."""
         self._put(header)
+        for obj, rows in groupby(self._copy.own_rows(), key=itemgetter(0)):
+            for line in _lines_of_object(obj, ((key, value) for _, key, value in rows)):
+                self._put(line)
+            self.written.own_objects += 1
+            await trio.lowlevel.checkpoint()
         done = await self._lines.give()
         self._put(TrailerLine(done.directories, done.files, done.names, done.moment, self._digest.hexdigest()))
         return done

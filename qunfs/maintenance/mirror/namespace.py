@@ -12,10 +12,12 @@ from qunfs.maintenance.mirror.change_feed import ChangeFeedReader
 from qunfs.maintenance.mirror.copy_progress import UNCOPIED, CopyProgress
 from qunfs.maintenance.mirror.incremental_copy import FIRST, Copier, ObjectPage, Position, ReplicaSource
 from qunfs.maintenance.scan.walk import SUPERUSER
-from qunfs.objects.codes import REPLICATED, ftype3
+from qunfs.objects.codes import REPLICATED
 from qunfs.objects.ids import RESERVED_MAX, ROOT, is_directory, is_valid
+from qunfs.objects.own_type_ids import FIRST_OWN
 from qunfs.objects.resize_methods import READ_NAMESPACE
 from qunfs.objects.state import ATTRIBUTES_ROW, ENTRY_ROWS, VERIFIER_ROW, Attributes, unpack_attributes, unpack_entry
+from qunfs.objects.writer_notes import loss_note_only
 from qunfs.protocol.model.change_feed_pages import DEAD, HOLD_S, ID_BYTES, OBJECT_BYTES, START, is_same_log
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.lease import leases_in, object_of
@@ -23,7 +25,7 @@ from qunfs.protocol.model.messages import UpdatePauseRequest
 from qunfs.protocol.model.operation import FINAL_KEY, Credentials
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
-FORMAT: Final = "qunfs mirror 1"
+FORMAT: Final = "qunfs mirror 2"
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS row (key BLOB PRIMARY KEY, value BLOB) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS span (first BLOB PRIMARY KEY, memo BLOB) WITHOUT ROWID;
@@ -242,7 +244,7 @@ class Mirror(Copier):
             directory = int.from_bytes(key[:ID_BYTES])
             if is_directory(directory) and key.startswith(ENTRY_ROWS, ID_BYTES):
                 obj = unpack_entry(value).obj
-                if self._is_wanted(obj) and not self._has(obj):
+                if is_valid(obj) and not self._has(obj):
                     found.append(DanglingEntry(directory, key[ID_BYTES + len(ENTRY_ROWS) :], obj))
         return found
 
@@ -264,15 +266,20 @@ class Mirror(Copier):
         heard = set(range(self._quorums.n)).difference(self.listener.unheard)
         running = mask_of([server for server in heard if is_same_log(before[server], self.listener.cursors[server])])
         if self.totals and not self._quorums.contains_repairable(running):
-            self._notes.forget()
-            self._db.executescript("DELETE FROM row; DELETE FROM span")
-            self._bases, self._leases, self.totals = {}, {}, Counter()
-            self.listener = ChangeFeedReader(self._quorums, self._notes.take_listed, self.who)
+            self._clear()
             await super()._listen(source, patience_s, rests)
         self._notes.forget_listed(ROOT + 1, RESERVED_MAX)
-        self._notes.forget_listed(1 << 63, (1 << 64) - 1)  # These ids belong to lease objects.
+        unwanted_end = FIRST_OWN if self._is_wanted(FIRST_OWN) else 1 << 64
+        self._notes.forget_listed(1 << 63, unwanted_end - 1)  # Lease objects come first, and then user-defined ones.
         if not self.totals and self._notes.version_of(ROOT) == UNCOPIED:  # No replica lists the root's initial version.
             await self._write([page for page in await self._read(source, [ROOT]) if page.version == UNCOPIED])
+
+    def _clear(self) -> None:
+        """Discard the copy, and start the change feeds anew."""
+        self._notes.forget()
+        self._db.executescript("DELETE FROM row; DELETE FROM span")
+        self._bases, self._leases, self.totals = {}, {}, Counter()
+        self.listener = ChangeFeedReader(self._quorums, self._notes.take_listed, self.who)
 
     def _is_wanted(self, obj: int) -> bool:
         return is_valid(obj)
@@ -295,10 +302,8 @@ class Mirror(Copier):
                 self._count(page.obj, unpack_attributes(old[key]), -1)
             if key in new:
                 self._count(page.obj, attributes := unpack_attributes(new[key]), 1)
-                # Clear the lost-data flag, which is kept in rdev and applies only to the live file.
-                if attributes.type == ftype3.NF3REG and any(attributes.rdev):
-                    attributes.rdev = (0, 0)
-                    new[key] = attributes.pack()
+                if any(attributes.rdev):
+                    new[key] = loss_note_only(attributes).pack()
             if is_directory(page.obj):
                 self.totals["links"] += _sum_of_entries(old) - _sum_of_entries(new)
             written += [(key, value) for key, value in new.items() if old.pop(key, None) != value]

@@ -58,9 +58,12 @@ class SnapshotHeader(NamedTuple):
     """Total number of blocks that fewer than t+1 servers have pinned."""
     after_ns: int = 0
     """Time of the newest future-dated snapshot that existed when this one was taken.  Stored only if nonzero."""
+    for_dump: bool = False
+    """True if ``qunfs dump`` took the snapshot to keep its blocks.  Stored only if true."""
 
     def pack(self) -> bytes:
-        return json.dumps({key: value for key, value in self._asdict().items() if value or key != "after_ns"}).encode()
+        stored = {key: value for key, value in self._asdict().items() if value or key not in self._field_defaults}
+        return json.dumps(stored).encode()
 
     @property
     def is_empty(self) -> bool:
@@ -270,7 +273,7 @@ class Catalog:
         not match exactly one snapshot, or if ``latest`` would resolve to a suspect one.
         """
         if name.lower() == LATEST:
-            found = self._check_latest(found, before_s, warn)
+            found = self._check_latest(_without_dumps(found, before_s, warn), before_s, warn)
         snapshot = choose(found, name, before_s)
         if doubt := self._doubt(snapshot.listing):
             warn(f"warning: snapshot {snapshot} {doubt}")
@@ -339,6 +342,19 @@ class Catalog:
             return None if sealed is None else parse_head_untrusted(self._seal.open(sealed))
         except Damaged:
             return None
+
+
+def _without_dumps(found: Sequence[Snapshot], before_s: float | None, warn: Callable[[str], None]) -> list[Snapshot]:
+    """Return the snapshots among which ``latest`` chooses.  Those of dumps count only if there is no other.
+
+    Otherwise a nightly dump would replace the snapshot that a user took before an accident.
+    """
+    early = [one for one in found if before_s is None or one.listing.at_ns < before_s * 1e9]
+    if all(one.head.for_dump for one in early):
+        return list(found)
+    if early[-1].head.for_dump:
+        warn(f"{LATEST!r} leaves out the snapshots of dumps, such as the newer {early[-1]}")
+    return [one for one in found if not one.head.for_dump]
 
 
 def directory_name(snapshot: Snapshot) -> str:

@@ -6,7 +6,7 @@ A *drop* is an operator's order in cluster.toml to delete snapshots before they 
 from collections.abc import Collection, Container, Sequence
 from typing import Final
 
-from qunfs.cluster import FILE_NAME
+from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.cluster.times import time_text
 from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.server_group import BlockCopies, BlockServerGroup
@@ -21,6 +21,13 @@ def pin_margin_s(keep_s: float) -> int:
     This is an eighth of ``keep_s`` in whole hours, and at most a day.
     """
     return 3600 * min(max(0, int(keep_s) // (8 * 3600)), 24)
+
+
+def require_within_keep_max(cluster: Cluster, keep_s: float) -> None:
+    """Raise LocalError if the block servers would not keep a snapshot for ``keep_s`` seconds."""
+    if keep_s > (keep_max_s := cluster.times.keep_max_s):
+        remedy = f"to allow more: qunfs snapshot schedule DIR --keep-max {time_text(keep_s)}"
+        raise LocalError(f"block servers keep a snapshot for {time_text(keep_max_s)} at most; {remedy}")
 
 
 class SnapshotPinner:
@@ -51,9 +58,7 @@ class SnapshotPinner:
 
         Raise LocalError if ``keep_s`` exceeds the cluster's ``keep_max``.
         """
-        if keep_s > (keep_max_s := self._blocks.cluster.times.keep_max_s):
-            remedy = f"to allow more: qunfs snapshot schedule DIR --keep-max {time_text(keep_s)}"
-            raise LocalError(f"block servers keep a snapshot for {time_text(keep_max_s)} at most; {remedy}")
+        require_within_keep_max(self._blocks.cluster, keep_s)
 
         async def ask(server: int) -> None:
             self.clock.require_same((condition := await self._blocks.condition(server)).now_ns)

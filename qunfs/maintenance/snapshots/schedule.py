@@ -30,8 +30,9 @@ def due_keep_s(cluster: Cluster, own: Sequence[Snapshot], now: float) -> float:
 
     Only this client's ``own`` snapshots count, or another client could suppress the schedule with forged ones.  Their
     times come from their header blocks, because a lying server can shift the listed time of a snapshot that few servers
-    list.
+    list.  A dump's snapshot does not count either, since it does not become ``latest``.
     """
+    own = [one for one in own if not one.head.for_dump]
 
     def is_served(every_s: float, keep_s: float) -> bool:
         return any(one.head.keep_s >= keep_s and one.claimed_ns / 1e9 // every_s == now // every_s for one in own)

@@ -95,15 +95,15 @@ class SnapshotCreator:
         self._unstored: dict[bytes, bytes] = {}
         self._unstored_bytes = self._new_bytes = self._stored_rows = self._margin_ns = 0
         self._keep_s, self._label, self._began_ns = 0.0, "", 0
+        self._for_dump = False
         self._taken: SnapshotResult | None = None
 
     async def take(self, keep_s: float, label: str = "") -> SnapshotResult:
         """Take the snapshot, to be kept for ``keep_s`` seconds.  Raises LocalError."""
-        self._keep_s, self._label, self._began_ns = keep_s, label, time.time_ns()
+        self._label = label
         await require_no_loss(self._survey.core)
         await self._begin(keep_s)
         cluster = self._holders.blocks.cluster
-        self._margin_ns = int(min(pin_margin_s(keep_s), cluster.times.keep_max_s - keep_s) * 1e9)
         try:
             with cached_mirror(cluster, self._show_progress) as mirror:
                 return await self._from_mirror(mirror)
@@ -115,12 +115,21 @@ class SnapshotCreator:
         with closing(Mirror(cluster.quorums, self._show_progress)) as mirror:
             return await self._from_mirror(mirror)
 
+    async def take_for_dump(self, keep_s: float, mirror: Mirror, moment: bool) -> SnapshotResult:
+        """Take the snapshot from the mirror of a dump, so that it has exactly the dump's blocks.  Raises LocalError."""
+        self._for_dump = True
+        await self._begin(keep_s)
+        return await self._store(mirror, moment)
+
     async def _begin(self, keep_s: float) -> None:
         """Check the servers' status, and raise LocalError if their disks are full.
 
         This precedes all pinning.  Otherwise each failed attempt would pin blocks, and keep the disks full for longer.
         """
         cluster, usages = self._holders.blocks.cluster, list[Usage]()
+        self._keep_s = keep_s
+        self._began_ns = time.time_ns()
+        self._margin_ns = int(min(pin_margin_s(keep_s), cluster.times.keep_max_s - keep_s) * 1e9)
 
         async def ask(server: int) -> None:
             usages.append(await self._holders.blocks.usage(server))
@@ -131,7 +140,9 @@ class SnapshotCreator:
             raise LocalError(f"the disks of the block servers are full: {HOW_TO_FREE}")
 
     async def _from_mirror(self, mirror: Mirror) -> SnapshotResult:
-        moment = await mirror.update(self._survey.core, _MOMENT_S)
+        return await self._store(mirror, await mirror.update(self._survey.core, _MOMENT_S))
+
+    async def _store(self, mirror: Mirror, moment: bool) -> SnapshotResult:
         if moment and mirror.has_matching_links():
             return await self._store_mirror(mirror)
         with NamespaceCopy(self._holders.quorums.n) as copy:
@@ -265,7 +276,9 @@ class SnapshotCreator:
 
     async def _enter(self, head: SnapshotHeader) -> Snapshot:
         """Store the snapshot's header block, add it to the servers' catalogs, and return the listed snapshot."""
-        head = head._replace(after_ns=await Catalog(self._holders, self._survey.seal).future_ns())
+        head = head._replace(
+            for_dump=self._for_dump, after_ns=await Catalog(self._holders, self._survey.seal).future_ns()
+        )
         sealed = self._survey.seal.seal(head.pack())
         name = name_of(sealed)
         for server in await self._keeper.enter(name, sealed, head.until_ns, range(self._holders.quorums.n), False):

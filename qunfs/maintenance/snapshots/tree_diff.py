@@ -140,8 +140,9 @@ def differences(old: ObjectMetadata, new: ObjectMetadata) -> list[str]:
     a, b = old.attributes, new.attributes
     if a.type != b.type:
         return ["type"]
+    is_same_device = a.type == ftype3.NF3REG or a.rdev == b.rdev  # A regular file has its loss note there.
     is_same = {
-        "contents": (old.target, a.size, a.rdev, is_local(a)) == (new.target, b.size, b.rdev, is_local(b)),
+        "contents": is_same_device and (old.target, a.size, is_local(a)) == (new.target, b.size, is_local(b)),
         "mode": a.mode == b.mode,
         "acl": (a.acl, a.default_acl) == (b.acl, b.default_acl),
         "owner": (a.uid, a.gid) == (b.uid, b.gid),

@@ -14,6 +14,8 @@ CONTENT_VERSIONS: Final = 18
 """The first protocol in which a commit sets the version of a file's local contents."""
 REGISTER_LISTINGS: Final = 18
 """The first protocol in which servers list their registers."""
+WHOLE_DUMPS: Final = 18
+"""The first protocol in which user-defined objects can be dumped, and they and data-loss marks be loaded."""
 FIRST: Final = 12
 """The protocol of a cluster.toml that specifies none.  Operations encode it as version 1."""
 PROTOCOL_END: Final = 1 << 16

@@ -237,7 +237,7 @@ async def test_a_replica_without_the_type_keeps_its_objects_and_the_others_serve
     qunfs.start_cluster(cluster, durability="async")
 
 
-async def test_rebuild_carries_the_objects_fsck_passes_and_dump_says_that_it_leaves_them_out(cluster, tmp_path):
+async def test_rebuild_carries_the_objects_fsck_passes_and_a_dump_has_them(cluster, tmp_path):
     name = name_asked_first_of(2, "rebuilt")
     async with qunfs.connect(cluster) as client:
         await client.call(put, name, "a", 1)
@@ -251,7 +251,8 @@ async def test_rebuild_carries_the_objects_fsck_passes_and_dump_says_that_it_lea
     checked = command("fsck", cluster.directory)
     assert checked.returncode == 0, checked
     dumped = command("dump", cluster.directory, tmp_path / "dump")
-    assert (dumped.returncode, "leaves out the objects of your own types" in dumped.stderr) == (0, True)
+    assert dumped.returncode == 0, dumped.stderr
+    assert f'"object":"{id_of("shelf", name):016x}"' in (tmp_path / "dump").read_text()
 
 
 def test_too_many_replicas_without_data_are_not_started(cluster):

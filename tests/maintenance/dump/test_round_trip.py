@@ -3,6 +3,7 @@
 import pytest
 
 from qunfs.objects.ids import ROOT
+from qunfs.objects.writer_notes import CUT_SHORT
 from tests.support.damage import CheckedNamespace
 from tests.support.dumps import dump, grow, load, new_core, tree_of
 from tests.support.metadata import ROOT_USER
@@ -32,9 +33,12 @@ async def test_an_empty_tree_survives(bench: CheckedNamespace) -> None:
     assert tree_of(other).keys() == {ROOT}
 
 
-async def test_a_file_with_notes_is_kept_without_them(bench: CheckedNamespace) -> None:
+@pytest.mark.parametrize("loss", [0, 5, CUT_SHORT])
+async def test_a_file_keeps_its_loss_note_without_author_and_pause(bench: CheckedNamespace, loss: int) -> None:
     file = await bench.make(ROOT, b"f")
+    await bench.service.note(ROOT_USER, file, loss=loss)
     before, other = tree_of(bench.core), new_core()
-    assert (await bench.service.note(ROOT_USER, file, loss=5, pause_ms=1)).obj_attributes.loss
+    await bench.service.note(ROOT_USER, file, loss=0)
+    assert (await bench.service.note(ROOT_USER, file, loss=loss, author=9, pause_ms=1)).obj_attributes.loss == loss
     await load(other, (await dump(bench))[0])
     assert tree_of(other) == before

@@ -90,6 +90,8 @@ def test_the_longest_rule_that_is_due_decides(tmp_path) -> None:
             own.append(snapshot(now + 5, keep_s=int(keep_s), until_ns=int(now + 4 + keep_s) * 10**9))
     assert [one.head.keep_s for one in own] == ([30 * DAY] + [2 * DAY] * 23) * 2
     assert schedule.due_keep_s(made, own, 99 * DAY) == 30 * DAY, "snapshots from the future serve no period"
+    of_dumps = [one._replace(head=one.head._replace(for_dump=True)) for one in own]
+    assert schedule.due_keep_s(made, of_dumps, now) == 30 * DAY, "nor do those of dumps"
     now = time.time() + DAY
     assert [schedule.is_missed(made, now - hours * HOUR, now, DAY) for hours in (2.9, 3.1)] == [False, True]
     assert not schedule.is_missed(made, 0, now, 60)

@@ -133,6 +133,7 @@ def _methods():
         "lease.step": (OPEN, lease, (2, 0)),
         "lease.take": (INSIDE, file, None),
         "load.begin": (UNCONFINED, (ROOT,), TAG),
+        "load.own": (UNCONFINED, (ROOT,), ((),)),
         "load.put": (UNCONFINED, (NEW,), (((NEW, None, b"", (), 0, 0, ()),),)),
         "lock.ask": (INSIDE, (FILE, mailbox), CLAIM),
         "lock.hear": (OPEN, (mailbox,), 0),
@@ -172,7 +173,7 @@ def _own_methods(registry):
 
 def _prepared_for(name, registry):
     """Return a replica at which the method has something to do."""
-    rows = {obj: dict(rows) for obj, rows in (empty() if name == "load.begin" else tree()).items()}
+    rows = {obj: dict(rows) for obj, rows in (empty() if name in ("load.begin", "load.own") else tree()).items()}
     if name in ("fsck.end", "fsck.may_end", "fsck.unbind"):
         rows[FILE] = {TYPE_KEY: b"attr"}
     elif name in ("fsck.index", "fsck.reparent"):
@@ -184,6 +185,8 @@ def _prepared_for(name, registry):
         site.do("lease.open", (object_of(LEASE),))
     if name == "lease.overtake":
         site.do("lease.recall", (object_of(LEASE),), 2)
+    if name == "load.own":
+        site.do("load.begin", (ROOT,), TAG)
     if name == "volume.make":
         site.do("dir.mkdir", (ROOT, NEW_DIR), (ROOT, b"new", NEW_DIR, MODE))
     return site

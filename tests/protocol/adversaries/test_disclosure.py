@@ -137,6 +137,7 @@ def _uses(obj: int) -> dict[str, tuple[tuple[int, ...], object]]:
         "move.read": (one, (b"", 0)),
         "move.namespace": (one, (b"", 0)),
         "move.put": (one, ((obj, b"", b"", ()),)),
+        "load.own": ((ROOT,), ((),)),
         "load.put": (one, (((obj, None, b"", (), 0, 0, ()),),)),
     }
     uses |= {UNDER + name: (one, (CLAIM, *uses[name][1])) for name in FENCED}

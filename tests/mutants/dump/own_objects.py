@@ -1,0 +1,20 @@
+"""Mutants of the rules by which replicas load user-defined objects."""
+
+from qunfs.objects import own_object_loading
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import returns
+
+RULE = "docs/internals/dumps.md, objects of own types"
+TESTS = "tests/maintenance/dump/test_own_objects.py::test_"
+
+
+@mutant("objects need a load", RULE, f"{TESTS}only_the_superuser_creates_objects_and_only_during_a_load")
+def objects_are_loaded_at_any_time() -> None:
+    """An admin client gives a new object any state, in a cluster that is in use."""
+    returns(own_object_loading._require_load, None)
+
+
+@mutant("a load changes no complete object", RULE, f"{TESTS}a_load_changes_no_object_that_has_a_state")
+def a_load_overwrites_objects() -> None:
+    """A load mixes old rows into a newer state."""
+    returns(own_object_loading._is_complete, False)
