@@ -29,7 +29,8 @@ from qunfs.fuse_client.binding import interrupts, session
 from qunfs.fuse_client.binding.notifications import to_kernel
 from qunfs.fuse_client.callers import CredentialCache
 from qunfs.fuse_client.operations import QunfsOperations
-from qunfs.host import mounts
+from qunfs.host import mount_table, mounts
+from qunfs.host.mount_table import Mount
 from qunfs.host.processes import followed, raise_descriptor_limit
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import ftype3, nfsstat3
@@ -224,13 +225,13 @@ class _Session:
         self._mountpoint = followed(mountpoint)
         self._ended = trio.Event()
         self._detached = False
-        self._device: str | None = None
+        self._mount: Mount | None = None
 
     async def run(self, options: MountOptions, on_ready: Callable[[], None]) -> None:
         """Mount, serve requests until the session ends, and unmount."""
         has_locks = self._operations.locks is not None
         device_fd = session.start(self._operations, self._mountpoint, options.fuse_options(), locks=has_locks)
-        self._device = mounts.device_at(self._mountpoint)
+        self._mount = mount_table.place_of(self._mountpoint).mounted_here
         try:
             async with trio.open_nursery() as nursery:
                 with to_kernel.connected(device_fd), trio.CancelScope(shield=True) as serving:
@@ -265,15 +266,23 @@ class _Session:
                 serving.cancel()
 
     async def _detach(self) -> None:
-        # If this mount is already detached, do not detach another one that may have taken its place.
-        if mounts.device_at(self._mountpoint) != self._device:
+        point = self._present_point()
+        if point is None:
             self._detached = True
             return
         try:
-            await trio.to_thread.run_sync(partial(mounts.detach, self._mountpoint, lazy=True))
+            await trio.to_thread.run_sync(partial(mounts.detach, point, lazy=True))
             self._detached = True
         except LocalError as error:
             log.warning("%s", error)
+
+    def _present_point(self) -> Path | None:
+        """Return where the mount is now.  Return None if it is detached or covered: the path would end another one."""
+        if self._mount is not None:
+            for mount in mount_table.read(self._mount.device):
+                if mount.id == self._mount.id and mount_table.place_of(mount.point).mounted_here == mount:
+                    return mount.point
+        return None
 
 
 async def _finish_when_disconnected(device_fd: int, serving: trio.CancelScope) -> None:

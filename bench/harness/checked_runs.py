@@ -15,7 +15,8 @@ from typing import Final
 from qunfs.admin.mounts import benchmark_address, cluster_of
 from qunfs.base.formatting import plain
 from qunfs.base.paths import sync_directory
-from qunfs.host import mounts
+from qunfs.host import mount_daemons, mount_table, mounts
+from qunfs.host.mount_table import Mount
 from qunfs.net.unix_sockets import is_trusted
 from qunfs.protocol.model.errors import LocalError
 
@@ -45,11 +46,11 @@ def checked_run(directory: Path, *, stores_all: bool = False) -> Iterator[None]:
 
     Raises RequestsFailed if the mount fails a request for lack of space or with EIO, which no tolerated fault explains.
     """
-    mountpoint, kind = mounts.mount_of(directory.resolve())
-    mount = _connect(mountpoint, stores_all) if kind in mounts.OURS else None
-    if mount is None:
-        if kind == "fuse.qunfs":
-            _warn_unchecked(mountpoint)
+    row = mount_table.place_of(directory.resolve()).mount
+    mount = _connect(row, stores_all) if row is not None and row.is_ours else None
+    if row is None or mount is None:
+        if row is not None and row.kind == "fuse.qunfs":
+            _warn_unchecked(row.point)
         yield
         return
     with mount:
@@ -57,21 +58,21 @@ def checked_run(directory: Path, *, stores_all: bool = False) -> Iterator[None]:
             yield
         except (LocalError, OSError) as error:
             if not _is_explained(error):
-                _require_no_failures(mount, mountpoint, f". The run ended with: {error}")
+                _require_no_failures(mount, row, f". The run ended with: {error}")
             raise
         with contextlib.suppress(OSError):  # Send what -o writeback has queued.  The mount counts any failure.
             sync_directory(directory, names_only=True)
-        _require_no_failures(mount, mountpoint, "")
+        _require_no_failures(mount, row, "")
 
 
-def _connect(mountpoint: Path, stores_all: bool) -> socket.socket | None:
+def _connect(row: Mount, stores_all: bool) -> socket.socket | None:
     """Begin a run.  Return None if the mount is another user's or a snapshot's."""
-    for pid in mounts.daemons_of(mountpoint):
+    if (daemon := mount_daemons.serving(row)) is not None:
         with ThreadPoolExecutor(1) as thread:
-            mount = thread.submit(_socket_beside, pid).result()
+            mount = thread.submit(_socket_beside, daemon.pid).result()
         with contextlib.suppress(OSError):
             mount.settimeout(_ANSWER_S)
-            mount.connect(benchmark_address(mountpoint, pid))
+            mount.connect(benchmark_address(daemon.pid, row.device))
             mount.sendall(b"%d" % stores_all)
             if is_trusted(mount) and mount.recv(1):
                 return mount
@@ -102,7 +103,7 @@ def _is_explained(error: BaseException | None) -> bool:
     return error is not None and (isinstance(error, RequestsFailed) or _is_explained(error.__cause__))
 
 
-def _require_no_failures(mount: socket.socket, mountpoint: Path, ending: str) -> None:
+def _require_no_failures(mount: socket.socket, row: Mount, ending: str) -> None:
     try:
         mount.shutdown(socket.SHUT_WR)
         with mount.makefile() as answer:
@@ -110,23 +111,23 @@ def _require_no_failures(mount: socket.socket, mountpoint: Path, ending: str) ->
     except (OSError, ValueError) as error:
         if ending:
             return
-        raise LocalError(f"{mountpoint}: the mount ended or hung during the run; measure again") from error
+        raise LocalError(f"{row.point}: the mount ended or hung during the run; measure again") from error
     if first := next((kind for kind in _REMEDIES if kind in failures), None):
         what = (
             "dropped updates that the servers refused" if first == mounts.REFUSED else f"failed requests with {first}"
         )
-        cause, log = f" ({plain(failures[first])})" if failures[first] else "", _kept_log(mountpoint)
+        cause, log = f" ({plain(failures[first])})" if failures[first] else "", _kept_log(row)
         see = f"; its log is {log}" if log else ""
         message = f"the run is not valid, because the mount {what}{cause}; {_REMEDIES[first]}{see}{ending}"
         raise RequestsFailed(message, frozenset(failures), log)
 
 
-def _kept_log(mountpoint: Path) -> Path | None:
+def _kept_log(row: Mount) -> Path | None:
     """Return the path of a mount's log.  Move it out of a temporary cluster, which needs no free space."""
     with contextlib.suppress(LocalError, OSError):
-        for record in mounts.records(cluster_of(mountpoint)[0]):
-            if record.mountpoint == str(mountpoint):
-                log = Path(record.log)
-                tops = [top for top in log.parents if top.name.startswith(f"qunfs-{os.getpid()}-")]
-                return log.rename(tops[-1].with_suffix(".log")) if tops else log
+        _, record = cluster_of(mount_daemons.serving(row)) or (None, None)
+        if record is not None:
+            log = Path(record.log)
+            tops = [top for top in log.parents if top.name.startswith(f"qunfs-{os.getpid()}-")]
+            return log.rename(tops[-1].with_suffix(".log")) if tops else log
     return None

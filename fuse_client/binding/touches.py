@@ -21,7 +21,7 @@ import trio
 from qunfs.fuse_client.binding import notifier
 from qunfs.fuse_client.binding.handlers import current
 from qunfs.fuse_client.binding.notifications import drop_name, to_kernel
-from qunfs.host import mounts
+from qunfs.host import mount_table
 
 
 class Look(NamedTuple):
@@ -67,7 +67,9 @@ class Touches:
 
     def mounted_at(self, mountpoint: Path) -> None:
         """Record the mount point, and the device number by which the notifier finds the mount if it is moved."""
-        self._mountpoint, self._device = os.fsencode(mountpoint), os.fsencode(mounts.device_at(mountpoint) or "")
+        mount = mount_table.place_of(mountpoint).mounted_here
+        self._mountpoint = os.fsencode(mountpoint)
+        self._device = b"" if mount is None else mount.device.encode()
 
     @asynccontextmanager
     async def of(self, inode: int) -> AsyncIterator[Touch]:

@@ -44,10 +44,13 @@ class ObjectReport(NamedTuple):
     """The record of that store, if it is a contents folder that the cluster knows."""
 
 
-async def look_at(core: QuClient, client: Client, target: int | bytes) -> ObjectReport:
-    """Collect the replicas' reports on an object, given by id or by path.  Raises LocalError."""
+async def look_at(core: QuClient, client: Client, target: int | bytes, start: int | None = None) -> ObjectReport:
+    """Collect the replicas' reports on an object, given by id or by path.  Raises LocalError.
+
+    A path begins at the object ``start``, or else at the client's root.
+    """
     querier = _DirectQuerier(core, client)
-    obj = target if isinstance(target, int) else await querier.resolve(target)
+    obj = target if isinstance(target, int) else await querier.resolve(start or core.volume or ROOT, target)
     results = await querier.ask(obj, "attr.getattr" if is_valid(obj) else None)
     histories = {s: shown for s, one in sorted(results.items()) if (shown := one.histories[0].history) is not None}
     why = core.why_unreached()
@@ -105,8 +108,8 @@ class _DirectQuerier:
         self._servers = list(results)
         return results
 
-    async def resolve(self, path: bytes) -> int:
-        obj, walked = self._core.volume or ROOT, ""
+    async def resolve(self, obj: int, path: bytes) -> int:
+        walked = ""
         for name in filter(None, path.split(b"/")):
             if not is_directory(obj):
                 raise LocalError(f"{walked}: not a directory (symbolic links are not followed)")

@@ -5,16 +5,18 @@ functions import :mod:`qunfs.cluster` and :mod:`qunfs.client.vfs` only when they
 """
 
 import os
+import time
 from collections.abc import Iterator, Sequence
-from contextlib import closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote, unquote_to_bytes
 
 from qunfs.base.formatting import counted
-from qunfs.base.open_files import open_files
-from qunfs.base.paths import absolute
-from qunfs.host import mounts, processes
+from qunfs.base.paths import pinned
+from qunfs.host import mount_daemons, mount_table, mounts, processes
+from qunfs.host.mount_daemons import Daemon
+from qunfs.host.mount_table import Mount, Place
 from qunfs.host.processes import followed
 from qunfs.protocol.model.errors import LocalError
 
@@ -23,47 +25,42 @@ if TYPE_CHECKING:
 
 
 _SOURCE: Final = "qunfs:"
+_POLL_SECONDS: Final = 0.1
 
 
-def mount_of(path: Path, remedy: str) -> tuple[Path, Path]:
-    """Split a path into its mount point and the path within the mount.  Raises LocalError."""
-    left, here, links = list(absolute(path).parts), Path("/"), 0
-    while left and links < processes.LINKS_MAX:
-        here = Path(os.path.normpath(here / left.pop(0)))
-        if mounts.filesystem_at(here) in mounts.OURS:
-            left = list(Path(os.path.normpath(Path(*left))).parts)
-            if left[:1] != [".."]:
-                return here, Path("/", *left)
-        elif os.path.islink(here):
-            left, here, links = [*here.readlink().parts, *left], here.parent, links + 1
-    raise LocalError(f"{path}: not in a mount of qunfs; {remedy}")
+def mount_of(path: Path, remedy: str) -> tuple[Mount, Place]:
+    """Return the mount of qunfs into which a path leads, and the place in it.  Raises LocalError."""
+    place = mount_table.place_of(path)
+    if place.mount is None or not place.mount.is_ours:
+        raise LocalError(f"{path}: not in a mount of qunfs; {remedy}")
+    return place.mount, place
 
 
-def cluster_of(mountpoint: Path) -> tuple["Cluster", str]:
-    """Return the cluster that a mount's command line names, and the mount's client.  Raises LocalError."""
+def cluster_of(daemon: Daemon | None) -> tuple["Cluster", mounts.MountRecord | None] | None:
+    """Return the cluster of a mount's process and its status record, which a full disk may lack.
+
+    Return None if the process or the cluster's directory is gone.  Raises LocalError if the cluster cannot be loaded.
+    """
     from qunfs.cluster import FILE_NAME, load
 
-    for pid in mounts.daemons_of(mountpoint):
-        for word in processes.arguments_of(pid):
-            with suppress(OSError):
-                directory = followed(Path(f"/proc/{pid}/cwd").readlink() / word)
-                if directory.is_relative_to(mountpoint) or not (directory / FILE_NAME).is_file():
-                    continue
-                cluster = load(directory)
-                for record in mounts.records(cluster):
-                    if record.pid == pid:
-                        return cluster, record.client
-    raise LocalError(f"{mountpoint}: its process is gone or another user's; name the cluster: qunfs inspect DIR /PATH")
+    if daemon is None:
+        return None
+    for directory in daemon.directories:
+        if os.path.isfile(directory / FILE_NAME):
+            cluster = load(directory)
+            if processes.works_in(daemon.pid, cluster):
+                return cluster, next((one for one in mounts.records(cluster) if one.pid == daemon.pid), None)
+    return None
 
 
-def trace_address(mountpoint: Path, pid: int) -> str:
+def trace_address(pid: int, device: str) -> str:
     """Return the abstract Unix socket on which a mount accepts ``qunfs trace``."""
-    return f"\0qunfs-trace-{pid}-{mounts.device_at(mountpoint)}"
+    return f"\0qunfs-trace-{pid}-{device}"
 
 
-def benchmark_address(mountpoint: Path, pid: int) -> str:
+def benchmark_address(pid: int, device: str) -> str:
     """Return the abstract Unix socket on which a mount accepts the runs of ``qunfs bench``."""
-    return f"{trace_address(mountpoint, pid)}-bench"
+    return f"{trace_address(pid, device)}-bench"
 
 
 def source_naming(contents: Path) -> str:
@@ -72,35 +69,81 @@ def source_naming(contents: Path) -> str:
 
 
 def folder_named_at(mountpoint: Path) -> Path | None:
-    """Return a mount's local data directory, or None.  Its source in the mount table names that or the cluster's."""
-    mountpoint = followed(mountpoint)
-    source = mounts.source_at(mountpoint) or ""
-    if source.startswith((_SOURCE, "/")):  # The folder may have been moved, but a running mount has its lock open.
-        for pid in mounts.daemons_of(mountpoint):
-            for _, target in open_files(pid):
-                if target.endswith("/store"):
-                    return Path(target).parent
-    if source.startswith(_SOURCE):
-        return Path(os.fsdecode(unquote_to_bytes(source.removeprefix(_SOURCE))))
-    if not os.path.isabs(source):
+    """Return the local data directory in which a mount may leave unsent updates, or None.
+
+    Its process has the directory open.  If that was killed, the source in the mount table names the directory or the
+    cluster's, as they were called at the start.
+    """
+    place = mounts.mountpoint_named(mountpoint)
+    mount = place.mounted_here
+    if mount is not None and not (mount.is_ours and mount.source.startswith((_SOURCE, "/"))):
         return None
+    for daemon in mount_daemons.at(place):
+        return None if daemon.label.is_snapshot else daemon.folder
+    if mount is None:
+        return None
+    if mount.source.startswith(_SOURCE):
+        return Path(os.fsdecode(unquote_to_bytes(mount.source.removeprefix(_SOURCE))))
+    if "ro" in mount.options:
+        return None
+    if _is_gone(Path(mount.source)):
+        return Path(mount.source)
     from qunfs.cluster import load
 
     try:
-        running, killed = mounts.running_and_abandoned(load(Path(source)))
+        running, killed = mounts.running_and_abandoned(load(Path(mount.source)))
     except LocalError:  # A broken cluster file must not prevent unmounting.
         return None
-    return next((Path(record.contents) for record in running + killed if record.mountpoint == str(mountpoint)), None)
+    return next((Path(record.contents) for record in running + killed if record.device == mount.device), None)
+
+
+@contextmanager
+def folder_of(mountpoint: Path) -> Iterator[Path | None]:
+    """Yield a path to :func:`folder_named_at` that stays right if the folder is moved while the mount ends."""
+    folder = folder_named_at(mountpoint)
+    with ExitStack() as stack:
+        if folder is not None:
+            with suppress(OSError):
+                folder = stack.enter_context(pinned(folder))
+        yield folder
+
+
+def _is_gone(folder: Path) -> bool:
+    try:
+        folder.stat()
+    except OSError as error:
+        return isinstance(error, FileNotFoundError)
+    return False
+
+
+def _unsent_in(folder: Path) -> int:
+    """Return the number of updates in a folder's journal.  Raises LocalError."""
+    from qunfs.client.vfs.journal import NAME, JournalFile
+
+    if not os.path.isfile(folder / NAME):
+        return 0
+    return len(JournalFile(folder).backlog().entries)
+
+
+def await_sent(folder: Path, seconds_max: float) -> str | None:
+    """Wait until a mount that keeps running has sent its updates.  Return a warning if it has not in time."""
+    end = time.monotonic() + seconds_max
+    while True:
+        try:
+            if not (count := _unsent_in(folder)):
+                return None
+            warning = f"{counted(count, 'update')} could not be sent yet"
+        except LocalError as error:  # The mount may be rewriting the journal.
+            warning = str(error)
+        if time.monotonic() > end:
+            return warning
+        time.sleep(_POLL_SECONDS)
 
 
 def left_in(folder: Path) -> str | None:
     """Return a warning if the local data directory of an ended mount holds updates that were never sent."""
-    from qunfs.client.vfs.journal import NAME, JournalFile
-
-    if not os.path.isfile(folder / NAME):
-        return None
     try:
-        count = len(JournalFile(folder).backlog().entries)
+        count = _unsent_in(folder)
     except LocalError as error:
         return str(error)
     if not count:
@@ -116,6 +159,9 @@ def unmount_warning(folder: Path) -> str | None:
     from qunfs.client.vfs.journal import seal_abandoned
     from qunfs.client.vfs.write_errors import take_refused
 
+    if _is_gone(folder):
+        return f"{folder} was moved or deleted, and may hold unsent updates: mount with it before this machine restarts"
+    folder = Path(os.path.realpath(folder))
     left = left_in(folder)
     if left is not None:
         try:

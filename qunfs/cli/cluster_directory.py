@@ -3,13 +3,15 @@
 import os
 import shlex
 import threading
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from qunfs import cluster
 from qunfs.admin.mounts import cluster_of, mount_of
 from qunfs.cli.output import note_typed
-from qunfs.host import mounts
+from qunfs.host import mount_daemons
+from qunfs.host.mount_table import Mount
 from qunfs.protocol.model.errors import LocalError
 
 _LOOKUP_SECONDS: Final = 5.0
@@ -27,22 +29,22 @@ def resolved(directory: Path, *, takes_mount: bool) -> Path:
     """Return a cluster's directory, which with ``takes_mount`` may be given as a path in one of its mounts."""
     note_typed(directory)  # Every command passes its cluster's directory through here.
     try:
-        mountpoint, below = mount_of(directory, remedy="")
+        mount, place = mount_of(directory, remedy="")
     except LocalError:
         return directory
-    if mounts.filesystem_at(mountpoint) != "fuse.qunfs":  # The plain type "fuse" could be any FUSE file system.
+    if mount.kind != "fuse.qunfs":  # The plain type "fuse" could be any FUSE file system.
         return directory
     found = _exists(directory / cluster.FILE_NAME)
     if found:  # A cluster's directory may be stored in the mount of another cluster.
         return directory
-    if (source := _source_of(mountpoint)) is None:
+    if (source := _source_of(mount)) is None:
         advice = "its process is gone or another user's; give the directory that it was mounted from"
     elif takes_mount:
         note_typed(source)  # The commands that remedies suggest need the cluster's directory.
         return source
     else:
         advice = f"give its cluster's directory instead: {shlex.quote(str(source))}"
-    what = "a qunfs mount point" if below == Path("/") else f"inside the qunfs mount {mountpoint}"
+    what = "a qunfs mount point" if place.mounted_here else f"inside the qunfs mount {mount.point}"
     state = ", which does not answer" if found is None else ""
     raise LocalError(f"{directory} is {what}{state}; {advice}")
 
@@ -56,11 +58,10 @@ def _exists(path: Path) -> bool | None:
     return answers[0] if answers else None
 
 
-def _source_of(mountpoint: Path) -> Path | None:
+def _source_of(mount: Mount) -> Path | None:
     """Return the mount's cluster directory, if that can be found."""
-    # With -o show_source, the mount table has the directory even after the mount's process has died.
-    directory = mounts.source_at(mountpoint) or ""
-    try:
-        return Path(directory) if os.path.isabs(directory) else cluster_of(mountpoint)[0].directory
-    except LocalError:
-        return None
+    with suppress(LocalError):
+        if (found := cluster_of(mount_daemons.serving(mount))) is not None:
+            return found[0].directory
+    # With -o show_source, the mount table has the directory's first path even after the mount's process has died.
+    return Path(mount.source) if os.path.isabs(mount.source) else None

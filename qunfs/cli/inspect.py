@@ -4,11 +4,14 @@ import json
 import os
 import re
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from qunfs.cli.options import ClientName
+
+if TYPE_CHECKING:
+    from qunfs.cluster import Cluster
 
 
 def inspect(
@@ -38,24 +41,47 @@ def inspect(
     """
     from qunfs.admin.health.status_queries import with_client
     from qunfs.admin.inspect import look_at
-    from qunfs.admin.mounts import cluster_of, mount_of
     from qunfs.cli.cluster_directory import refuse_mount
     from qunfs.cli.inspect_view import describe, lines
     from qunfs.cluster import load
 
     target: int | bytes
     if what is None:
-        mountpoint, below = mount_of(where, "without a mount: qunfs inspect DIR /PATH, or: qunfs inspect DIR ID")
-        cluster, mount_client = cluster_of(mountpoint)
-        target, client = os.fsencode(below), client or mount_client
+        cluster, mount_client, start, target = _in_mount(where)
+        client = client or mount_client
     else:
         refuse_mount(where)
-        target, cluster = _target(what), load(where)
-    sight = with_client(cluster, client, lambda core: look_at(core, cluster.client(client), target))
+        start = None
+        target = _target(what)
+        cluster = load(where)
+    sight = with_client(cluster, client, lambda core: look_at(core, cluster.client(client), target, start))
     report = describe(cluster.quorums, sight)
     authors = {int(record["timestamp"].split(".")[1]) for record in report["records"]}
     report["clients"] = {one.index: one.name for one in cluster.clients if one.index in authors}
     print(json.dumps(report, indent=2) if as_json else "\n".join(lines(report)))
+
+
+def _in_mount(path: Path) -> tuple["Cluster", str | None, int, bytes]:
+    """Return the cluster and client of a path's mount, the id of an object in it, and the way from there to the path.
+
+    The names are left to be looked up on the replicas.  The mount would need a quorum, and would repair the object.
+    """
+    from qunfs.admin.mounts import cluster_of, mount_of
+    from qunfs.host import mount_daemons
+    from qunfs.protocol.model.errors import LocalError
+
+    mount, place = mount_of(path, "without a mount: qunfs inspect DIR /PATH, or: qunfs inspect DIR ID")
+    daemon = mount_daemons.serving(mount)
+    remedy = "name the cluster: qunfs inspect DIR /PATH"
+    if daemon is not None and daemon.label.is_snapshot:
+        raise LocalError(f"{path}: a snapshot has no histories; for the present file, {remedy}")
+    found = cluster_of(daemon)
+    route = next(place.routes(), None)
+    if found is None or route is None:
+        raise LocalError(f"{mount.point}: its process is gone or another user's; {remedy}")
+    cluster, record = found
+    start, names = route
+    return cluster, None if record is None else record.client, start, b"/".join(names)
 
 
 def _target(text: str) -> int | bytes:

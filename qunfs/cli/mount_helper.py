@@ -112,9 +112,7 @@ def _await_predecessor(request: MountRequest) -> None:
     ending = [
         record.pid
         for record in mounts.records(request.cluster)
-        if record.contents == str(request.contents)
-        and record.nfs_clients is None
-        and mounts.filesystem_at(Path(record.mountpoint)) not in mounts.OURS
+        if record.contents == str(request.contents) and record.is_detached
     ]
     if ending := processes.wait_gone(ending, mounts.UNMOUNT_STEP_SECONDS):
         say(f"{NAME}: waiting for process {ending[0]} of an earlier mount to end")

@@ -127,7 +127,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool, verbose: bool =
             "replicas": rows,
             "broken_links": [link._asdict() for link in broken_links(status)],
             "suspects": suspected,
-            "mounts": [{**dataclasses.asdict(record), "detached": _is_detached(record)} for record in records],
+            "mounts": [{**dataclasses.asdict(record), "detached": record.is_detached} for record in records],
             "killed_mounts": [record.mountpoint for record in abandoned],
             "litter": litter_objects(cluster, litter),
             "lost_bytes": scan_reports.as_objects(lost_bytes),
@@ -251,7 +251,7 @@ def _print_mounts(cluster: Cluster, records: Sequence[MountRecord], waiting: str
 
 def _mount_state(cluster: Cluster, record: MountRecord, waiting: str | None) -> str:
     """Return a short phrase for a mount's state, such as "works"."""
-    if _is_detached(record):
+    if record.is_detached:
         ends = "is detached and ends when the last program has left it"
         return f"{ends}; waits:" if record.waiting else ends
     if record.waiting:
@@ -266,11 +266,6 @@ def _mount_state(cluster: Cluster, record: MountRecord, waiting: str | None) -> 
     if cluster.quorums.lacking(mask_of([server for server in range(cluster.n) if server not in unreached])):
         return f"would wait: it does not reach {counted(len(unreached), 'replica')}; see its log"
     return "works"
-
-
-def _is_detached(record: MountRecord) -> bool:
-    """Return whether a FUSE mount was lazily unmounted, and only serves programs that still use it."""
-    return record.nfs_clients is None and mounts.filesystem_at(Path(record.mountpoint)) not in mounts.OURS
 
 
 def _print_table(rows: Sequence[Row]) -> None:

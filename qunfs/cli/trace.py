@@ -33,5 +33,5 @@ def trace(
     from qunfs.admin.mounts import mount_of
     from qunfs.cli.trace_view import run
 
-    mountpoint, _ = mount_of(path, "see: findmnt -t fuse.qunfs")
-    sys.exit(run(mountpoint, command, output, everyone=everyone, only_totals=summary))
+    mount, _ = mount_of(path, "see: findmnt -t fuse.qunfs")
+    sys.exit(run(mount, command, output, everyone=everyone, only_totals=summary))

@@ -20,8 +20,8 @@ from qunfs.base.formatting import counted, plain
 from qunfs.cli._time_summary import time_summary
 from qunfs.cli.output import say
 from qunfs.cli.text_layout import columns
-from qunfs.host import mounts
-from qunfs.host.processes import arguments_of
+from qunfs.host import mount_daemons
+from qunfs.host.mount_table import Mount
 from qunfs.net.unix_sockets import is_trusted
 from qunfs.protocol.model.errors import LocalError
 
@@ -31,14 +31,14 @@ _LINGER_S: Final = 0.2
 _LINE: Final = "{:<10.10} {:<6} {:<15} {:<8} {:>7} {:<5} {}"
 
 
-def run(mountpoint: Path, command: Sequence[str], output: Path | None, *, everyone: bool, only_totals: bool) -> int:
+def run(traced: Mount, command: Sequence[str], output: Path | None, *, everyone: bool, only_totals: bool) -> int:
     """Run and trace a command, and return its exit code as a shell would.
 
     Raise LocalError if the mount does not respond or the output cannot be written.
     """
     with (
         _opened(output) as out,  # First, or creating it in the mount would count as the command's work.
-        _connect(mountpoint, 0 if everyone else os.getpid()) as mount,
+        _connect(traced, 0 if everyone else os.getpid()) as mount,
         mount.makefile() as events,
     ):
         began, ended = time.monotonic_ns(), Future[int]()
@@ -60,22 +60,22 @@ def run(mountpoint: Path, command: Sequence[str], output: Path | None, *, everyo
     return child.returncode if child.returncode >= 0 else 128 - child.returncode
 
 
-def _connect(mountpoint: Path, ancestor: int) -> socket.socket:
+def _connect(traced: Mount, ancestor: int) -> socket.socket:
     """Connect to the trace socket of the mount's daemon, and return the socket once tracing has started."""
-    for pid in mounts.daemons_of(mountpoint):
+    if (daemon := mount_daemons.serving(traced)) is not None:
+        if daemon.label.is_snapshot:
+            raise LocalError(f"{traced.point}: a snapshot mount cannot be traced; time the command instead")
         mount = socket.socket(socket.AF_UNIX)
         with contextlib.suppress(OSError):
             mount.settimeout(_CONNECT_TIMEOUT_S)
-            mount.connect(trace_address(mountpoint, pid))
+            mount.connect(trace_address(daemon.pid, traced.device))
             mount.sendall(str(ancestor).encode())
             if is_trusted(mount) and mount.recv(1, socket.MSG_PEEK):
                 mount.settimeout(None)
                 return mount
         mount.close()
-        if any(option.startswith("snapshot=") for word in arguments_of(pid) for option in word.split(",")):
-            raise LocalError(f"{mountpoint}: a snapshot mount cannot be traced; time the command instead")
     raise LocalError(
-        f"{mountpoint}: its process does not answer; run this as the user who has mounted it, or mount it again"
+        f"{traced.point}: its process does not answer; run this as the user who has mounted it, or mount it again"
     )
 
 

@@ -5,8 +5,9 @@ from typing import Annotated
 
 import typer
 
+from qunfs.base.formatting import plain
 from qunfs.cli.options import duration_option
-from qunfs.cli.output import ProgressLine
+from qunfs.cli.output import ProgressLine, say
 
 
 def umount(
@@ -21,7 +22,8 @@ def umount(
     """Unmount the file system.
 
     The command returns when the mount's process has written everything and exited.  With -z, that process keeps running
-    until no program uses the detached tree; only then can the same client mount again.
+    until no program uses the detached tree; only then can the same client mount again.  While a bind mount of it
+    remains, the process stays, and the command waits only until the changes are sent.
 
     \b
     Example:
@@ -30,17 +32,21 @@ def umount(
     Exit codes: 0 unmounted, 1 not mounted, in use, its process is still there, or updates are left unsent
     or were refused, 2 wrong usage.
     """
-    from qunfs.admin.mounts import folder_named_at, unmount_warning
+    from qunfs.admin.mounts import await_sent, folder_of, unmount_warning
     from qunfs.host import mounts
     from qunfs.protocol.model.errors import LocalError
 
-    folder = folder_named_at(mountpoint)
-    with ProgressLine() as status:
-        mounts.unmount(
-            mountpoint,
-            lazy=lazy,
-            seconds_max=wait,
-            on_wait=lambda pid: status.show(f"unmounted; process {pid} finishes, or programs still use the mount"),
-        )
-    if folder is not None and (left := unmount_warning(folder)):
-        raise LocalError(f"{mountpoint}: unmounted, but {left}")
+    with folder_of(mountpoint) as folder:
+        with ProgressLine() as status:
+            others = mounts.unmount(
+                mountpoint,
+                lazy=lazy,
+                seconds_max=wait,
+                on_wait=lambda pid: status.show(f"unmounted; process {pid} finishes, or programs still use the mount"),
+            )
+        if others:
+            say(f"the same mount stays at {plain(str(others[0]))}")
+        if folder is None:
+            return
+        if left := await_sent(folder, wait) if others else unmount_warning(folder):
+            raise LocalError(f"{mountpoint}: unmounted, but {left}")

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 
 import typer
 
-from qunfs.admin.mounts import folder_named_at, unmount_warning
+from qunfs.admin.mounts import await_sent, folder_of, unmount_warning
 from qunfs.cli.mount_helper import run_helper
 from qunfs.cli.output import say
 from qunfs.host import mounts, processes
@@ -16,7 +16,7 @@ NAME: Final = "umount.fuse.qunfs"
 _EXIT_TIMEOUT_S: Final = 20.0
 """Time to wait for the mount's daemon to exit.  It is longer than the daemon keeps trying to send updates.
 
-A daemon that still runs after that is serving a bind mount or another mount namespace.
+A daemon that still runs after that is serving another mount namespace.
 """
 
 app: Final = typer.Typer(add_completion=False, rich_markup_mode=None, pretty_exceptions_enable=False)
@@ -38,15 +38,25 @@ def helper(
 
     Exit codes: 0 unmounted, 1 wrong usage, 32 not unmounted (one line says why).
     """
-    mountpoint, flags = processes.followed(mountpoint), flags or []
-    pids, folder = mounts.daemons_of(mountpoint), folder_named_at(mountpoint)
-    _detach(mountpoint, flags)
-    if "-l" in flags:
-        return
+    flags = flags or []
+    place = mounts.mountpoint_named(mountpoint)
+    pids = mounts.daemons_of(place.path)
+    with folder_of(place.path) as folder:
+        with mounts.other_points(place.mounted_here) as others:
+            _detach(place.path, flags)
+        if "-l" in flags:
+            return
+        if not others:
+            _await_exit(pids, folder)
+        elif folder is not None and (left := await_sent(folder, _EXIT_TIMEOUT_S)):
+            say(f"{NAME}: {left}")
+
+
+def _await_exit(pids: list[int], folder: Path | None) -> None:
     if pids := processes.wait_gone(pids, mounts.UNMOUNT_STEP_SECONDS):
         say(f"{NAME}: waiting for process {pids[0]} to send its last changes")
     if processes.wait_gone(pids, _EXIT_TIMEOUT_S):
-        say(f"{NAME}: process {pids[0]} keeps running; a bind mount or a container may still have {mountpoint}")
+        say(f"{NAME}: process {pids[0]} keeps running; a container may still have the mount")
     elif folder is not None and (left := unmount_warning(folder)):
         say(f"{NAME}: {left}")
 

@@ -11,7 +11,6 @@ import logging
 import os
 import socket
 from collections.abc import Callable
-from pathlib import Path
 from typing import cast
 
 import trio
@@ -25,7 +24,7 @@ from qunfs.net.unix_sockets import is_trusted
 log = logging.getLogger("qunfs.mount")
 
 
-async def serve_benchmarks(mountpoint: Path, seal: ContentsCipher | None, refused: Callable[[], int]) -> None:
+async def serve_benchmarks(device: str, seal: ContentsCipher | None, refused: Callable[[], int]) -> None:
     """Accept connections from this user and root, until cancelled.  ``refused`` counts refused write-back updates."""
 
     def so_far() -> dict[str, tuple[int, str]]:
@@ -44,7 +43,7 @@ async def serve_benchmarks(mountpoint: Path, seal: ContentsCipher | None, refuse
     # trio would bind in a thread, so the mount could announce itself before it listens, and a run would go unchecked.
     with socket.socket(socket.AF_UNIX) as listener:
         try:
-            listener.bind(benchmark_address(mountpoint, os.getpid()))
+            listener.bind(benchmark_address(os.getpid(), device))
             listener.listen()
         except OSError as error:
             log.warning("benchmarks cannot check this mount: %s", error.strerror)

@@ -28,6 +28,7 @@ from qunfs.daemons.mount_options import KERNEL_FLAGS, TIMEO, TIMEOUT_SECONDS_MAX
 from qunfs.daemons.mount_reports import ANY_PATH, NOTE, READY, MountProgressReporter
 from qunfs.daemons.mount_request import MountRequest
 from qunfs.host import mounts
+from qunfs.host.mount_daemons import OwnLabel
 from qunfs.host.mounts import REFUSED
 from qunfs.host.throttle import Throttle
 from qunfs.nfs.service import MetadataService
@@ -60,7 +61,9 @@ def serve(request: MountRequest, report_to: int) -> None:
 def serve_here(request: MountRequest, announce: Announce) -> None:
     """Serve a mount until it is unmounted, or until SIGTERM or SIGINT.  Raises LocalError if mounting fails."""
     with client_daemon(request.cluster, announce) as throttle:
-        if not trio.run(_serve_snapshot if "snapshot" in request.options else _serve, request, announce, throttle):
+        is_snapshot = "snapshot" in request.options
+        label = OwnLabel(request.mountpoint, request.cluster.directory, is_snapshot=is_snapshot)
+        if not trio.run(_serve_snapshot if is_snapshot else _serve, request, label, announce, throttle):
             raise LocalError(f"{request.mountpoint}: interrupted by a signal before it was mounted")
     log.info("unmounted %s", request.mountpoint)
 
@@ -86,7 +89,7 @@ def _fuse_options(request: MountRequest) -> "MountOptions":
     )
 
 
-async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) -> bool:
+async def _serve(request: MountRequest, label: OwnLabel, announce: Announce, throttle: Throttle) -> bool:
     """Serve the live file system, and return False if a signal arrived before it was mounted."""
     import qunfs.fuse_client.mount
     from qunfs.client.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
@@ -114,7 +117,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         # A tree that stays in one preferred quorum needs no syncs between replicas, and its updates can share batches.
         service = MetadataService(core, request.cluster.n, secrets.randbits, spreads=False)
         nursery.start_soon(stop_on_signals, nursery.cancel_scope, "unmounting")
-        nursery.start_soon(_keep_record, request, core, counters, blocks)
+        nursery.start_soon(_keep_record, request, label, core, counters, blocks)
         nursery.start_soon(tell_counts, throttle)
         await await_quorum(core, service, request.client, request.wait_seconds, announce)
         for line in await correct_clock(core):
@@ -126,12 +129,13 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
         def on_ready() -> None:
             nonlocal mounted
             mounted = True
+            device = label.note_mounted()
             core.yield_to(_fuse_descriptor())
             if blocks is not None:
                 blocks.yield_to(_fuse_descriptor())
-            nursery.start_soon(serve_tracers, request.mountpoint, core, blocks.statistics if blocks else dict, blocks)
+            nursery.start_soon(serve_tracers, device, core, blocks.statistics if blocks else dict, blocks)
             nursery.start_soon(_try_mountpoint, request, core, announce)
-            nursery.start_soon(serve_benchmarks, request.mountpoint, access.seal if access else None, gauges[REFUSED])
+            nursery.start_soon(serve_benchmarks, device, access.seal if access else None, gauges[REFUSED])
             nursery.start_soon(keep_folder_clean, core, request.contents)
 
         def give_up(task: trio.lowlevel.Task) -> bool:
@@ -150,7 +154,7 @@ async def _serve(request: MountRequest, announce: Announce, throttle: Throttle) 
     return mounted
 
 
-async def _serve_snapshot(request: MountRequest, announce: Announce, throttle: Throttle) -> bool:
+async def _serve_snapshot(request: MountRequest, label: OwnLabel, announce: Announce, throttle: Throttle) -> bool:
     """Serve a snapshot, and return False if a signal arrived before it was mounted."""
     import qunfs.fuse_client.mount
     from qunfs.daemons.snapshot_access import ALL, open_snapshot
@@ -177,9 +181,10 @@ async def _serve_snapshot(request: MountRequest, announce: Announce, throttle: T
             def on_ready() -> None:
                 nonlocal mounted
                 mounted = True
+                label.note_mounted()
                 nursery.start_soon(_try_mountpoint, request, opened.blocks, announce)
 
-            nursery.start_soon(opened.run, _record_of(request))
+            nursery.start_soon(opened.run, _record_source(request, label))
             await qunfs.fuse_client.mount.serve(
                 opened.service,
                 request.mountpoint,
@@ -200,10 +205,23 @@ def _cache_bytes(request: MountRequest) -> int:
     return DISK_BYTES if cache_mb is None else int(cache_mb) << 20
 
 
-def _record_of(request: MountRequest) -> mounts.MountRecord:
-    return mounts.MountRecord(
-        os.getpid(), str(request.mountpoint), request.client, str(request.contents), str(request.log), time.time()
-    )
+def _record_source(request: MountRequest, label: OwnLabel) -> Callable[[], mounts.MountRecord]:
+    """Return a function that makes the mount's status record, with the present path of its mount point."""
+    since = time.time()
+
+    def make() -> mounts.MountRecord:
+        now = label.refreshed()
+        return mounts.MountRecord(
+            os.getpid(),
+            now.mountpoint,
+            request.client,
+            str(request.contents),
+            str(request.log),
+            since,
+            device=now.device,
+        )
+
+    return make
 
 
 def _fuse_descriptor() -> int | None:
@@ -217,13 +235,15 @@ def _fuse_descriptor() -> int | None:
 
 async def _keep_record(
     request: MountRequest,
+    label: OwnLabel,
     core: "QuClient",
     counters: Callable[[], dict[str, int]] = dict,
     blocks: "BlockClient | None" = None,
 ) -> None:
-    record, metrics = _record_of(request), request.options.get("metrics")
+    record = _record_source(request, label)
+    metrics = request.options.get("metrics")
     await keep_record(
-        request.cluster, core, lambda: dataclasses.replace(record, statistics=counters()), blocks, metrics
+        request.cluster, core, lambda: dataclasses.replace(record(), statistics=counters()), blocks, metrics
     )
 
 

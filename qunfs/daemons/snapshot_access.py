@@ -52,17 +52,18 @@ class OpenedSnapshot:
         """True if a single snapshot is served, and the catalog no longer lists it."""
         return self.snapshot is not None and all(one.id != self.snapshot.id for one in self.listed)
 
-    async def run(self, record: mounts.MountRecord) -> None:
+    async def run(self, record: Callable[[], mounts.MountRecord]) -> None:
         """Poll the snapshot catalog, and keep the record for ``qunfs status`` up to date, until cancelled."""
         # Use a separate block client, so that status does not report a stalled catalog poll as a stalled file read.
-        poller = BlockClient(self.blocks.cluster, record.client)
+        client = record().client
+        poller = BlockClient(self.blocks.cluster, client)
         poller.follows = True
         async with poller.running(), trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_record, record)
             while True:
                 await trio.sleep(REFRESH_S)
                 try:
-                    await self._refresh(catalog_of(poller, record.client))
+                    await self._refresh(catalog_of(poller, client))
                 except* (QunfsError, OSError) as errors:
                     log.warning("the list of snapshots may be out of date: %s", main_error(errors))
 
@@ -74,12 +75,12 @@ class OpenedSnapshot:
         elif self.has_expired and not had_expired:
             log.warning("%s has expired or was dropped: reads fail once gc has deleted its blocks", self)
 
-    async def _keep_record(self, record: mounts.MountRecord) -> None:
+    async def _keep_record(self, record: Callable[[], mounts.MountRecord]) -> None:
         shown = None
         while True:
             cluster, waiting = self.blocks.cluster, self.blocks.waiting()
             counters = {mounts.EXPIRED: 1} if self.has_expired else {}
-            now = dataclasses.replace(record, waiting=waiting, statistics=counters, file_version=cluster.version)
+            now = dataclasses.replace(record(), waiting=waiting, statistics=counters, file_version=cluster.version)
             with contextlib.suppress(OSError):  # A full disk must not end the mount.
                 if now != shown:
                     mounts.write_record(cluster, now)

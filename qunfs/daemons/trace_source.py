@@ -13,7 +13,6 @@ import socket
 from collections import Counter
 from collections.abc import Callable, Iterator
 from functools import cache, partial
-from pathlib import Path
 from typing import Any, Final, cast
 
 import msgpack
@@ -46,7 +45,7 @@ _NAMES_IN: Final = {
 
 
 async def serve_tracers(
-    mountpoint: Path, core: QuClient, of_blocks: Callable[[], dict[str, int]], blocks: BlockClient | None = None
+    device: str, core: QuClient, of_blocks: Callable[[], dict[str, int]], blocks: BlockClient | None = None
 ) -> None:
     """Accept ``qunfs trace`` connections from this user and root, until cancelled."""
 
@@ -58,7 +57,7 @@ async def serve_tracers(
 
     with trio.socket.socket(socket.AF_UNIX) as listener:
         try:
-            await listener.bind(trace_address(mountpoint, os.getpid()))
+            await listener.bind(trace_address(os.getpid(), device))
             listener.listen()
         except OSError as error:
             log.warning("this mount cannot be traced: %s", error.strerror)

@@ -7,26 +7,23 @@ mount point, because that may block waiting for a quorum, and inspecting a mount
 import contextlib
 import json
 import os
-import re
 import shlex
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from qunfs.base.paths import read_small, replacing, write_draft
-from qunfs.host import directory_tracking
+from qunfs.host import directory_tracking, mount_daemons, mount_table
 from qunfs.host.fuse_checks import fusermount, require_fusermount
-from qunfs.host.processes import arguments_of, canonical, followed, path_in, wait_gone, works_in
+from qunfs.host.mount_table import OURS, Mount, Place
+from qunfs.host.processes import canonical, followed, wait_gone, works_in
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
     from qunfs.cluster import Cluster
 
-MOUNT_TABLE: Final = Path("/proc/self/mounts")
-MOUNT_DEVICES: Final = Path("/proc/self/mountinfo")
-OURS: Final = ("fuse.qunfs", "fuse")
 UNMOUNT_STEP_SECONDS: Final = 1.0
 REQUESTS: Final = "kernel requests"
 REQUEST_NS: Final = "kernel request ns"
@@ -64,6 +61,13 @@ class MountRecord:
     """The replicas to which the mount has no connection."""
     nfs_clients: Sequence[Mapping[str, Any]] | None = None
     """The connected clients of an NFS server, whose ``mountpoint`` is a URL.  None for a FUSE mount."""
+    device: str | None = None
+    """The device of a FUSE mount.  :func:`records` gives None if it is not in the mount table."""
+
+    @property
+    def is_detached(self) -> bool:
+        """Whether a FUSE mount was unmounted, and only serves programs that still use it."""
+        return self.nfs_clients is None and self.device is None
 
     @property
     def is_still(self) -> str:
@@ -101,94 +105,91 @@ def records(cluster: "Cluster") -> list[MountRecord]:
 def running_and_abandoned(cluster: "Cluster") -> tuple[list[MountRecord], list[MountRecord]]:
     """Return the status records of running mounts, and of mounts that are still mounted but whose process died.
 
-    Leftover records of mounts that have been unmounted are deleted.
+    Each has the present path of its mount point.  Leftover records of mounts that have been unmounted are deleted.
     """
     running: list[MountRecord] = []
-    left: list[tuple[Path, MountRecord]] = []
+    dead: list[MountRecord] = []
     for path in sorted(cluster.run_directory.glob("mount-*.json")):
-        # Skip a record that has vanished or is from another release.
+        # Skip a record that has vanished, belongs to another user or is from another release.
         with contextlib.suppress(OSError, ValueError, TypeError, RecursionError):
             record = _read_record(path)
+            mount = _mount_in(record)
             if works_in(record.pid, cluster):
-                running.append(record)
+                running.append(_placed(record, mount))
+            elif mount is not None and mount.is_made_by(path.stat().st_uid) and not mount_daemons.serving(mount):
+                dead.append(_placed(record, mount))
             else:
-                left.append((path, record))
-    served = {record.mountpoint for record in running}
-    dead = []
-    for path, record in left:
-        if record.mountpoint not in served and filesystem_at(Path(record.mountpoint)) in OURS:
-            dead.append(record)
-        else:
-            with contextlib.suppress(OSError):  # The file may be gone already, or belong to another user.
                 path.unlink()
     return running, dead
 
 
+def _mount_in(record: MountRecord) -> Mount | None:
+    """Return the mount that a record describes, or None if there is none in the mount table."""
+    if record.nfs_clients is not None:
+        return None
+    device = record.device
+    if (daemon := mount_daemons.with_pid(record.pid)) is not None:
+        if not daemon.is_serving:
+            return None
+        device = daemon.label.device
+    if device is not None:
+        return mount_table.point_of(device, Path(record.mountpoint))
+    # The record is from before the mount's first second was over, or from the previous release.
+    mount = mount_table.place_of(Path(record.mountpoint)).mounted_here
+    return mount if mount is not None and mount.is_ours else None
+
+
+def _placed(record: MountRecord, mount: Mount | None) -> MountRecord:
+    if mount is None:
+        return replace(record, device=None)
+    return replace(record, mountpoint=str(mount.point), device=mount.device)
+
+
 def filesystem_at(mountpoint: Path) -> str | None:
     """Return the type of the topmost file system mounted at a path, or None if nothing is mounted there."""
-    wanted, kind = str(canonical(mountpoint)), None
-    for where, mounted in _mount_table():
-        if where == wanted:
-            kind = mounted
-    return kind
-
-
-def device_at(mountpoint: Path) -> str | None:
-    """Return the ``major:minor`` device number of the mount at a path.  It is unique among active file systems."""
-    wanted, device = str(canonical(mountpoint)), None
-    for row in _rows(MOUNT_DEVICES):
-        _, _, number, _, where, *_ = row.split(" ")
-        if _unescape(where) == wanted:
-            device = number
-    return device
+    mount = mount_table.place_of(mountpoint).mounted_here
+    return None if mount is None else mount.kind
 
 
 def source_at(mountpoint: Path) -> str | None:
     """Return the source (device name) of the mount at a path, or None."""
-    wanted, found = str(canonical(mountpoint)), None
-    for row in _rows(MOUNT_TABLE):
-        source, where, *_ = row.split(" ")
-        if _unescape(where) == wanted:
-            found = _unescape(source)
-    return found
+    mount = mount_table.place_of(mountpoint).mounted_here
+    return None if mount is None else mount.source
 
 
 def mount_of(path: Path) -> tuple[Path, str]:
-    """Return the innermost mount point at or above an absolute path, and its file system's type."""
-    table = dict(_mount_table())
-    return next(((above, table[str(above)]) for above in (path, *path.parents) if str(above) in table), (path, ""))
+    """Return the innermost mount point at or above a path, and its file system's type."""
+    mount = mount_table.place_of(path).mount
+    return (path, "") if mount is None else (mount.point, mount.kind)
 
 
 def mounted_below(directory: Path) -> list[Path]:
     """Return every mount point at or below a directory, innermost first."""
     top = canonical(directory)
-    found = [Path(where) for where, _ in _mount_table() if Path(where).is_relative_to(top)]
-    return list(reversed(found))
+    return [mount.point for mount in reversed(mount_table.read()) if mount.point.is_relative_to(top)]
 
 
-_OPTIONS_WITH_VALUES: Final = ("--client", "--contents", "--wait", "-o", "--report-to")
+def mountpoint_named(path: Path) -> Place:
+    """Resolve a path that should be a mount point.  A link that is stored in qunfs is read only as the last resort."""
+    place = mount_table.place_of(path)
+    if place.mounted_here is None and place.mount is not None and place.mount.is_ours:
+        return mount_table.place_of(followed(place.path))
+    return place
 
 
 def daemons_of(mountpoint: Path) -> list[int]:
-    """Return the pids of the processes that serve a mount point or are about to.  Normally there is at most one."""
-    found = []
-    for name in os.listdir("/proc"):
-        words = arguments_of(int(name)) if name.isdigit() and int(name) != os.getpid() else []
-        ours = any(word == "qunfs.cli.main" or Path(word).name == "qunfs" for word in words)
-        if ours and "mount" in words and path_in(int(name), _mountpoints_in(words), mountpoint):
-            found.append(int(name))
-    return found
+    """Return the pids of the processes that serve a mount point, are about to, or have yet to exit."""
+    return [daemon.pid for daemon in mount_daemons.at(mountpoint_named(mountpoint))]
 
 
-def _mountpoints_in(words: Sequence[str]) -> Iterator[str]:
-    """Yield the positional arguments that follow the cluster directory in a "qunfs mount" command line."""
-    before, seen = "", 0
-    for word in words[words.index("mount") + 1 :]:
-        if not word.startswith("-") and before not in _OPTIONS_WITH_VALUES:
-            seen += 1
-            if seen > 1:
-                yield word
-        before = word
+@contextlib.contextmanager
+def other_points(mount: Mount | None) -> Iterator[list[Path]]:
+    """Yield a list that, after a block that detaches a mount, has the places where its device is still mounted."""
+    left: list[Path] = []
+    before = set() if mount is None else {(one.id, one.point) for one in mount_table.read(mount.device) if one != mount}
+    yield left
+    if mount is not None:
+        left += [one.point for one in mount_table.read(mount.device) if (one.id, one.point) in before]
 
 
 def unmount(
@@ -197,21 +198,25 @@ def unmount(
     lazy: bool = False,
     seconds_max: float = 60.0,
     on_wait: Callable[[int], None] | None = None,
-) -> None:
-    """Unmount a qunfs mount point and wait for its process to exit.
+) -> list[Path]:
+    """Unmount a qunfs mount point and wait for its process to exit, or return the bind mounts for which that stays.
 
     ``lazy`` detaches a mount that is in use.  ``on_wait`` is called with the pid about once a second while waiting.
     Raises LocalError if qunfs is not mounted there, if the mount is in use, or if the process does not exit.
     """
-    mountpoint = followed(mountpoint)
-    kind = filesystem_at(mountpoint)
+    place = mountpoint_named(mountpoint)
+    mountpoint = place.path
+    mount = place.mounted_here
     pids = daemons_of(mountpoint)
-    if kind is None and not pids:
+    if mount is None and not pids:
         raise LocalError(f"{mountpoint}: nothing is mounted there; see: findmnt -t fuse.qunfs,fuse")
-    if kind is not None and kind not in OURS:
-        raise LocalError(f"{mountpoint}: a {kind} file system is mounted there, not qunfs; use umount")
-    if kind is not None:
-        detach(mountpoint, lazy=lazy)
+    if mount is not None:
+        if not mount.is_ours:
+            raise LocalError(f"{mountpoint}: a {mount.kind} file system is mounted there, not qunfs; use umount")
+        with other_points(mount) as others:
+            detach(mountpoint, lazy=lazy)
+        if others:
+            return others
     end = time.monotonic() + seconds_max
     while pids := wait_gone(pids, UNMOUNT_STEP_SECONDS):
         if time.monotonic() > end:
@@ -221,6 +226,7 @@ def unmount(
             )
         if on_wait is not None:
             on_wait(pids[0])
+    return []
 
 
 def ending(mountpoint: Path) -> str:
@@ -251,19 +257,3 @@ def _read_record(path: Path) -> MountRecord:
 
 def _record_file(cluster: "Cluster", pid: int) -> Path:
     return directory_tracking.now(cluster.run_directory) / f"mount-{pid}.json"
-
-
-def _mount_table() -> Iterator[tuple[str, str]]:
-    """Yield (mount point, file system type) for all mounts, oldest first, with octal escapes decoded."""
-    for row in _rows(MOUNT_TABLE):
-        _, where, kind, *_ = row.split(" ")
-        yield _unescape(where), kind
-
-
-def _rows(table: Path) -> list[str]:
-    """Return the lines of a kernel mount table.  Split only at newlines, since names may have any other character."""
-    return os.fsdecode(table.read_bytes()).split("\n")[:-1]
-
-
-def _unescape(text: str) -> str:
-    return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), text)

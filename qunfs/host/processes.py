@@ -13,7 +13,7 @@ import resource
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
@@ -112,23 +112,18 @@ def followed(path: Path) -> Path:
 
 def names_path(pid: int, path: Path) -> bool:
     """Return whether ``path`` is among a process's arguments, resolving them against its working directory."""
-    return path_in(pid, arguments_of(pid)[1:], path)
+    try:
+        start = os.readlink(f"/proc/{pid}/cwd")
+    except OSError:
+        start = "/"
+    wanted = canonical(path)
+    return any(canonical(word, start) == wanted for word in arguments_of(pid)[1:] if Path(word).name == wanted.name)
 
 
 def works_in(pid: int, cluster: "Cluster") -> bool:
     """Return whether a process listed in ``DIR/run`` belongs to this cluster directory, even after a move or copy."""
     held = directory_tracking.holds(pid, cluster.run_directory)
     return names_path(pid, cluster.directory) if held is None else held
-
-
-def path_in(pid: int, words: Iterable[str], path: Path) -> bool:
-    """Return whether any of ``words``, resolved against the process's working directory, is ``path``."""
-    try:
-        start = os.readlink(f"/proc/{pid}/cwd")
-    except OSError:
-        start = "/"
-    wanted = canonical(path)
-    return any(canonical(word, start) == wanted for word in words if Path(word).name == wanted.name)
 
 
 def wait_gone(pids: Sequence[int], seconds_max: float) -> list[int]:

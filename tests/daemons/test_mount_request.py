@@ -10,6 +10,7 @@ from qunfs.daemons import client_process, mount_process
 from qunfs.daemons.mount_options import parse_options, typed_options
 from qunfs.daemons.mount_request import MountRequest, prepare, read_back
 from qunfs.host import mounts
+from qunfs.host.mount_daemons import Label
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import needs_fuse
 
@@ -107,10 +108,12 @@ def test_a_full_disk_under_the_records_does_not_end_the_mount(made: Cluster, mon
     )
     request = MountRequest(made, Path("/srv/m"), "client-1", Path("/srv/contents"), {}, 30.0)
 
+    label = SimpleNamespace(refreshed=lambda: Label("/srv/m"))
+
     async def keep() -> None:
         with trio.move_on_after(60.0):
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(mount_process._keep_record, request, core)
+                nursery.start_soon(mount_process._keep_record, request, label, core)
                 await twice.wait()
                 nursery.cancel_scope.cancel()
 

@@ -6,36 +6,28 @@ from pathlib import Path
 import pytest
 
 from qunfs.cluster import Cluster
-from qunfs.host import mounts
+from qunfs.host import mount_table, mounts
 from qunfs.protocol.model.errors import LocalError
 
 ODD = "/mnt/ends\x0ca\x85line\r\u2028elsewhere"
 """A name that others may give a mount point: only a newline ends a line."""
 
 TABLE = (
-    f"tmpfs {ODD} tmpfs rw 0 0\n"
-    + r"""proc /proc proc rw 0 0
-/dev/vda / ext4 rw 0 0
-qunfs /srv/a\040b fuse.qunfs rw 0 0
-tmpfs /srv/a\040b/inner tmpfs rw 0 0
-qunfs /srv/a\040b/inner fuse.qunfs rw 0 0
-host:/ /srv/ssh fuse.sshfs rw 0 0
-"""
-)
-
-DEVICES = (
     f"39 25 0:40 / {ODD} rw - tmpfs tmpfs rw\n"
-    + r"""25 1 254:0 / / rw shared:1 - ext4 /dev/vda rw
+    + r"""24 25 0:4 / /proc rw - proc proc rw
+25 1 254:0 / / rw shared:1 - ext4 /dev/vda rw
 40 25 0:41 / /srv/a\040b rw,nosuid shared:2 - fuse.qunfs qunfs rw
-41 25 0:42 / /srv/a\040b rw,nosuid - fuse.qunfs qunfs rw
+41 40 0:42 / /srv/a\040b/inner rw - tmpfs tmpfs rw
+42 41 0:43 / /srv/a\040b/inner rw - fuse.qunfs qunfs rw
+43 25 0:44 / /srv/ssh rw - fuse.sshfs host:/ rw
 """
 )
 
 
 @pytest.fixture
 def table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "mounts").write_text(TABLE)
-    monkeypatch.setattr(mounts, "MOUNT_TABLE", tmp_path / "mounts")
+    (tmp_path / "mountinfo").write_text(TABLE)
+    monkeypatch.setattr(mount_table, "MOUNTINFO", tmp_path / "mountinfo")
 
 
 @pytest.mark.usefixtures("table")
@@ -68,14 +60,6 @@ def test_what_ends_a_mount_depends_on_whose_it_is() -> None:
     assert mounts.ending(Path("/srv/ssh")) == "umount /srv/ssh"
 
 
-def test_the_topmost_device_counts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "mountinfo").write_text(DEVICES)
-    monkeypatch.setattr(mounts, "MOUNT_DEVICES", tmp_path / "mountinfo")
-    assert mounts.device_at(Path("/srv/a b")) == "0:42"
-    assert mounts.device_at(Path("/")) == "254:0"
-    assert mounts.device_at(Path("/srv")) is None
-
-
 @pytest.mark.full
 def test_records_of_processes_that_run_are_listed_and_others_cleared(made: Cluster) -> None:
     program = "import sys; print(flush=True); sys.stdin.read()"
@@ -96,29 +80,15 @@ def test_records_of_processes_that_run_are_listed_and_others_cleared(made: Clust
 
 
 @pytest.mark.full
-def test_a_process_serves_a_mount_point_when_its_command_line_says_so(tmp_path: Path) -> None:
+def test_a_process_does_not_serve_a_mount_point_because_its_command_line_says_so(tmp_path: Path) -> None:
     program = tmp_path / "qunfs"
     program.write_text("import sys; print(flush=True); sys.stdin.read()")
     command = [sys.executable, str(program), "mount", "c", "m"]
     with subprocess.Popen(command, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         assert child.stdout is not None
         child.stdout.readline()
-        assert mounts.daemons_of(tmp_path / "m") == [child.pid]
-        assert mounts.daemons_of(tmp_path / "n") == []
-        assert mounts.daemons_of(tmp_path / "c") == []
+        assert mounts.daemons_of(tmp_path / "m") == []
         child.communicate()
-
-
-@pytest.mark.parametrize(
-    "words",
-    [
-        ["mount", "c", "m"],
-        ["mount", "-o", "nocto", "c", "--client", "x", "m", "-f"],
-        ["mount", "/c", "m", "--client=x", "--foreground", "--report-to", "5"],
-    ],
-)
-def test_a_mount_point_is_what_stands_behind_the_cluster_directory(words: list[str]) -> None:
-    assert list(mounts._mountpoints_in(["qunfs", *words])) == ["m"]
 
 
 def test_this_process_serves_nothing() -> None:

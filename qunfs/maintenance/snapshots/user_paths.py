@@ -1,13 +1,13 @@
 """Translate a path typed by a user, which may lead through a mount point, into a path from the file system's root."""
 
-import os
 import pathlib
 import secrets
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 
 from qunfs.cluster import Cluster
-from qunfs.host import mounts, processes
+from qunfs.host import mount_daemons, mount_table, mounts
+from qunfs.host.mount_table import Mount, Place
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.snapshots.tree_diff import Path, follow, list_directory, parse_path, path_text
 from qunfs.nfs.service import MetadataService
@@ -32,20 +32,19 @@ async def locate(
     relative path raises LocalError.
     """
     literal, strict = parse_path(text), strict and not text.startswith("/")
-    if (mounted := _in_mount(cluster, text)) is None:
+    if not (routes := _routes(cluster, text)):
         if strict and (not literal or _may_be_in_mount()):
             raise LocalError(f"{text!r} is ambiguous here; give the path from the file system's root, beginning with /")
         return literal
-    service, (obj, path) = MetadataService(trees[0], cluster.n, secrets.randbits), mounted
-    # The directory that was mounted with -o subdir may have been renamed since, so find its current path.
-    while obj != ROOT:
-        parent = (await service.find(SUPERUSER, obj, b"..")).object
-        names = [name for name, one in (await list_directory(service, parent)).items() if one == obj] if parent else []
-        if not names:
-            if strict:
-                raise LocalError("the mounted directory is gone; give the path from the file system's root")
-            return literal
-        obj, path = parent, [names[0], *path]
+    service = MetadataService(trees[0], cluster.n, secrets.randbits)
+    for start, names in routes:
+        if (above := await _path_of(service, start)) is not None:
+            path = [*above, *names]
+            break
+    else:
+        if strict:
+            raise LocalError("the mounted directory is gone; give the path from the file system's root")
+        return literal
     needed = literal[:-1] if is_new else literal
     if path == literal or max([len(await follow(tree, needed)) for tree in trees]) <= len(needed):
         return path
@@ -55,34 +54,56 @@ async def locate(
     return literal
 
 
+async def _path_of(service: MetadataService, obj: int) -> Path | None:
+    """Return the present path of a directory, or None if it has been removed."""
+    path: Path = []
+    while obj != ROOT:
+        parent = (await service.find(SUPERUSER, obj, b"..")).object
+        names = [name for name, one in (await list_directory(service, parent)).items() if one == obj] if parent else []
+        if not names:
+            return None
+        obj = parent
+        path = [names[0], *path]
+    return path
+
+
 def mounted_directories(cluster: Cluster) -> Iterator[int]:
-    """Yield the directories that this machine has mounted with ``-o subdir``."""
+    """Yield the directories below the root that this machine has mounted, with ``-o subdir`` or as bind mounts."""
+    for mount in _mounts_of(cluster):
+        for inode, _ in Place(mount.point, mount, is_relative=False).routes():
+            if inode != ROOT:
+                yield inode
+
+
+def _mounts_of(cluster: Cluster) -> Iterator[Mount]:
+    """Yield this machine's mounts of the cluster's live file system."""
     for record in mounts.records(cluster):
-        if any("subdir=" in word for word in processes.arguments_of(record.pid)):
-            with suppress(OSError):
-                yield os.stat(record.mountpoint).st_ino
+        if record.device is None:
+            continue
+        daemon = mount_daemons.with_pid(record.pid)
+        for mount in mount_table.read(record.device):
+            # Of a process that cannot be asked, a read-only mount may be a snapshot's.
+            is_snapshot = "ro" in mount.options if daemon is None else daemon.label.is_snapshot
+            if not is_snapshot:
+                yield mount
 
 
 def _may_be_in_mount() -> bool:
     """Return whether the working directory may be inside a qunfs or NFS mount."""
     try:
-        return mounts.mount_of(pathlib.Path.cwd())[1] in (*mounts.OURS, "nfs", "nfs4")
+        return mounts.mount_of(pathlib.Path.cwd())[1] in (*mount_table.OURS, "nfs", "nfs4")
     except OSError:  # The working directory was removed, which may be the reason for the restore.
         return True
 
 
-def _in_mount(cluster: Cluster, text: str) -> tuple[int, Path] | None:
-    """Split a local path into the id of the mounted directory and the names below it.
+def _routes(cluster: Cluster, text: str) -> list[tuple[int, Path]]:
+    """Return the ways to split a local path into the id of a directory and the names below it, the best first.
 
-    Return None unless the path is inside a writable mount of this cluster.
+    There are none unless the path is in a mount of this cluster.  Symbolic links in the mount are not followed: any
+    user could redirect a restore with one.
     """
-    path = pathlib.Path("/")
-    with suppress(OSError):  # The mounted directory may be the one that was removed.
-        for name in pathlib.Path(text).absolute().parts[1:]:
-            # Symlinks inside the mount are not followed: any user could redirect a restore with one.
-            path = path / name if mounts.mount_of(path)[1] in mounts.OURS else processes.followed(path / name)
-        point, kind = mounts.mount_of(path)
-        ours = (mounts.device_at(pathlib.Path(record.mountpoint)) for record in mounts.records(cluster))
-        if kind in mounts.OURS and mounts.device_at(point) in ours and not os.statvfs(point).f_flag & os.ST_RDONLY:
-            return point.stat().st_ino, parse_path(str(path.relative_to(point)))
-    return None
+    with suppress(OSError, LocalError):  # The working directory may be the one that was removed.
+        place = mount_table.place_of(pathlib.Path(text))
+        if place.mount in _mounts_of(cluster):
+            return list(place.routes())
+    return []

@@ -13,6 +13,7 @@ from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.rounds import blamed_on
 from qunfs.bench.system import temporary_replicas
 from qunfs.client.blocks.client import BlockClient
+from qunfs.host import mount_table
 from qunfs.protocol.model.errors import LocalError
 from tests.support.programs import needs_fuse
 
@@ -91,7 +92,8 @@ def test_another_file_system_is_left_alone(tmp_path, capsys):
 
 @pytest.mark.quick
 def test_a_mount_that_cannot_be_asked_is_named_once(tmp_path, monkeypatch, capsys):
-    monkeypatch.setattr(checked_runs.mounts, "mount_of", lambda _: (tmp_path, "fuse.qunfs"))
+    (tmp_path / "mountinfo").write_text(f"2 1 0:0 / {tmp_path} rw - fuse.qunfs qunfs rw\n")
+    monkeypatch.setattr(mount_table, "MOUNTINFO", tmp_path / "mountinfo")
     for _ in range(2):
         with checked_run(tmp_path):
             pass
@@ -110,9 +112,9 @@ def test_a_mount_in_another_network_namespace_is_asked(tmp_path, monkeypatch):
     with subprocess.Popen(["unshare", "--net", sys.executable, "-c", mount], stdout=subprocess.PIPE) as child:
         try:
             child.stdout.readline()
-            monkeypatch.setattr(checked_runs.mounts, "daemons_of", lambda _: [child.pid])
+            monkeypatch.setattr(checked_runs.mount_daemons, "serving", lambda _: child)
             monkeypatch.setattr(checked_runs, "benchmark_address", lambda *_: "\0mount")
-            run = checked_runs._connect(tmp_path, stores_all=False)
+            run = checked_runs._connect(mount_table.place_of(tmp_path).mount, stores_all=False)
             assert run is not None
             run.close()
         finally:

@@ -1,0 +1,158 @@
+"""Find the process that serves a mount's device.
+
+Each such process keeps a label, a small file in memory, and others read it through ``/proc/PID/fd``.  Unlike a socket
+or a file in ``DIR/run``, that works while the process is stopped, in another network namespace, and on a full disk.
+"""
+
+import json
+import os
+import re
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from qunfs.base.paths import read_small
+from qunfs.host import mount_table
+from qunfs.host.directory_tracking import open_files
+from qunfs.host.mount_table import Mount, Place
+
+_NAME: Final = "qunfs-mount"
+_LINK: Final = f"/memfd:{_NAME} (deleted)"
+_PATHS: Final = ("mountpoint", "directory")
+"""Fields that are paths.  They are stored as bytes, since the reader may have another locale."""
+
+
+@dataclass(frozen=True, slots=True)
+class Label:
+    """What a mount's process says about itself."""
+
+    mountpoint: str = ""
+    """Where it has last seen its mount, or is about to mount."""
+    directory: str = ""
+    """The cluster's directory at the start."""
+    is_snapshot: bool = False
+    device: str | None = None
+    """None until it has mounted."""
+    mounted_ns: int = 0
+    """When it got the device, by the monotonic clock."""
+
+
+class OwnLabel:
+    """The label of this process, which lasts until it exits."""
+
+    def __init__(self, mountpoint: Path, directory: Path, *, is_snapshot: bool) -> None:
+        self._file = os.memfd_create(_NAME)
+        self._is_attached = False
+        self._write(Label(str(mountpoint), str(directory), is_snapshot))
+
+    def note_mounted(self) -> str:
+        """Record the device of the mount that this process has just made, and return it."""
+        mount = mount_table.place_of(Path(self._label.mountpoint)).mounted_here
+        if mount is not None and mount.is_ours:
+            self._is_attached = True
+            self._write(replace(self._label, device=mount.device, mounted_ns=time.monotonic_ns()))
+        return self._label.device or ""
+
+    def refreshed(self) -> Label:
+        """Follow the mount if it has been moved, and return the label."""
+        if self._is_attached and self._label.device is not None:
+            with suppress(OSError):  # This process may be out of descriptors.
+                mount = mount_table.point_of(self._label.device, Path(self._label.mountpoint))
+                if mount is None:
+                    self._is_attached = False  # From now on, the number may be another mount's.
+                elif str(mount.point) != self._label.mountpoint:
+                    self._write(replace(self._label, mountpoint=str(mount.point)))
+        return self._label
+
+    def _write(self, label: Label) -> None:
+        self._label = label
+        text = json.dumps(asdict(label) | {name: _encoded(getattr(label, name)) for name in _PATHS})
+        os.pwrite(self._file, text.encode().ljust(os.fstat(self._file).st_size), 0)
+
+
+@dataclass(frozen=True, slots=True)
+class Daemon:
+    """A mount's process.  The paths come from its open files, so they are right after a move."""
+
+    pid: int
+    label: Label
+    is_serving: bool
+    """Whether its FUSE session lasts.  Afterwards it may still send updates, while another mount has its device."""
+    folder: Path | None
+    """Its contents folder, unless that has been deleted."""
+    directories: tuple[Path, ...]
+    """The places where its cluster's directory may be."""
+
+
+def with_pid(pid: int) -> Daemon | None:
+    """Return a mount's process, or None if that is gone, another program, or hidden from this user."""
+    links = {target: link for link, target in open_files(pid)}
+    folder = next((Path(target).parent for target in links if target.endswith("/store")), None)
+    is_serving = "/dev/fuse" in links
+    label = None
+    with suppress(OSError, ValueError, TypeError, LookupError, RecursionError):
+        if _LINK in links:
+            label = _read(Path(links[_LINK]))
+        elif is_serving and folder is not None:
+            label = _label_of_previous_release(pid, set(links))
+    if label is None:
+        return None
+    directories = [Path(target).parent for target in links if target.endswith("/run")]
+    if label.directory:  # DIR/run may be a link.
+        directories.append(Path(label.directory))
+    return Daemon(pid, label, is_serving, folder, tuple(directories))
+
+
+def serving(mount: Mount) -> Daemon | None:
+    """Return the process of a mount, or None if it is gone or hidden from this user."""
+    found = []
+    for uid, pid in _processes():
+        if mount.is_made_by(uid) and (daemon := with_pid(pid)) is not None:
+            if daemon.is_serving and daemon.label.device == mount.device:
+                found.append(daemon)
+            elif daemon.label.device in (None, mount.device) and daemon.label.mountpoint == str(mount.point):
+                found.append(daemon)  # It is starting, or its connection was aborted.
+    # A stopped process does not notice that its mount has ended, and that the device has been reused.
+    return max(found, key=lambda daemon: (daemon.is_serving, daemon.label.mounted_ns), default=None)
+
+
+def at(place: Place) -> list[Daemon]:
+    """Return the process of the mount at a place.  Without one, return those that are about to mount or have left."""
+    if (mount := place.mounted_here) is not None and mount.is_ours:
+        return list(filter(None, [serving(mount)]))
+    daemons = (with_pid(pid) for uid, pid in _processes() if os.geteuid() in (0, uid))
+    return [one for one in daemons if one and one.label.mountpoint == str(place.path) and not _is_attached(one)]
+
+
+def _is_attached(daemon: Daemon) -> bool:
+    return daemon.is_serving and daemon.label.device is not None and bool(mount_table.read(daemon.label.device))
+
+
+def _processes() -> Iterator[tuple[int, int]]:
+    """Yield the user and the id of each other process."""
+    for name in os.listdir("/proc"):
+        if name.isdecimal() and int(name) != os.getpid():
+            with suppress(OSError):
+                yield os.stat(f"/proc/{name}").st_uid, int(name)
+
+
+def _encoded(path: str) -> str:
+    return os.fsencode(path).hex()
+
+
+def _read(path: Path) -> Label:
+    stored = json.loads(read_small(path))
+    known = {name: stored[name] for name in asdict(Label())}  # A later release may add fields.
+    return Label(**known | {name: os.fsdecode(bytes.fromhex(stored[name])) for name in _PATHS})
+
+
+def _label_of_previous_release(pid: int, targets: set[str]) -> Label | None:
+    """Take the device from the name of a mount's socket for ``qunfs trace``.  A mount of d604641e keeps no label."""
+    sockets = Path(f"/proc/{pid}/net/unix").read_text("latin-1")
+    for inode, device in re.findall(r" (\d+) @qunfs-trace-\d+-(\d+:\d+)$", sockets, re.MULTILINE):
+        if f"socket:[{inode}]" in targets:
+            return Label(device=device)
+    return None

@@ -1,0 +1,137 @@
+"""Every path into a mount leads to the same process, cluster and object."""
+
+import json
+import os
+import signal
+import subprocess
+from collections.abc import Iterator
+from contextlib import chdir, contextmanager
+from pathlib import Path
+
+import pytest
+from typer.testing import CliRunner
+
+from qunfs.cli.program import program
+from qunfs.cluster import Cluster
+from qunfs.host import mounts, processes
+from qunfs.maintenance.snapshots.user_paths import mounted_directories
+from tests.support.clusters import mounted, running
+from tests.support.programs import PATIENCE_S, done, eventually, needs_fuse, stopped
+
+pytestmark = [pytest.mark.full, needs_fuse, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
+
+
+@pytest.fixture(scope="module")
+def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with running(tmp_path_factory.mktemp("small") / "c", b=0) as made:
+        yield made
+
+
+@pytest.fixture(autouse=True)
+def leaves_no_mount(tmp_path: Path) -> Iterator[None]:
+    yield
+    for point in mounts.mounted_below(tmp_path):
+        mounts.detach(point, lazy=True)
+
+
+def invoke(*words: object):
+    typed = list(map(str, words))
+    return CliRunner().invoke(program(typed), typed)
+
+
+def inspected(path: Path | str) -> int:
+    return int(json.loads(invoke("inspect", path, "--json").stdout)["id"], 16)
+
+
+def bind(source: Path, at: Path) -> Path:
+    at.mkdir()
+    subprocess.run(["mount", "--bind", source, at], check=True)
+    return at
+
+
+def mount_and_move(made: Cluster, top: Path, options: str) -> tuple[Path, int]:
+    """Mount, rename the directory that has the mount point and the contents folder, and return the point and pid."""
+    (top / "a/m").mkdir(parents=True)
+    done("mount", made.directory, top / "a/m", "--contents", top / "a/contents", "-o", options)
+    (pid,) = mounts.daemons_of(top / "a/m")
+    (top / "a").rename(top / "b")
+    return top / "b/m", pid
+
+
+def kill(pid: int) -> None:
+    os.kill(pid, signal.SIGKILL)
+    assert not processes.wait_gone([pid], PATIENCE_S)
+
+
+def test_commands_find_the_file_and_the_cluster(small: Cluster, tmp_path: Path) -> None:
+    m, pid = mount_and_move(small, tmp_path, "nodeleg")
+    (m / "home/sub").mkdir(parents=True)
+    for name in ("f", "home/f", "home/sub/f"):
+        (m / name).touch()
+    wanted = (m / "home/f").stat().st_ino
+    bound = bind(m / "home", tmp_path / "bind")
+    with mounted(small.directory, m / "inner", "--client", "client-2", "-o", "subdir=/home") as inner:
+        assert {inspected(top / "f") for top in (m / "home", bound, inner)} == {wanted}
+        assert set(mounted_directories(small)) == {bound.stat().st_ino}
+        with chdir(m / "home/sub"):
+            below = os.stat("f").st_ino
+            (inner / "sub").rename(inner / "renamed")  # The first mount's kernel keeps the old name.
+            assert inspected("f") == below
+    for top in (m, bound):
+        assert mounts.daemons_of(top) == [pid]
+        status = json.loads(invoke("status", top, "--json").stdout)
+        assert [(one["mountpoint"], one["detached"]) for one in status["mounts"]] == [(str(m), False)]
+        done("trace", top, "--", "true")
+    assert invoke("locks", small.directory, bound / "f").exit_code == 0
+    with stopped(pid):
+        assert inspected(bound / "f") == wanted
+    done("umount", bound)
+    assert mounts.daemons_of(m) == [pid]
+    os.kill(pid, signal.SIGTERM)
+    assert not processes.wait_gone([pid], PATIENCE_S)
+    assert not mounts.mounted_below(tmp_path)
+
+
+@contextmanager
+def with_unsent_updates(made: Cluster, m: Path) -> Iterator[None]:
+    """Stop the replica within the block, while the mount has updates for it."""
+    folder = m / f"unsent-{m.parent.parent.name}"
+    folder.mkdir()
+    (folder / "first").mkdir()
+    with stopped(processes.replica_pid(made, 0)):
+        (folder / "second").mkdir()
+        yield
+
+
+def test_umount_reports_unsent_updates_by_any_path(small: Cluster, tmp_path: Path) -> None:
+    m, pid = mount_and_move(small, tmp_path, "writeback")
+    bound = bind(m, tmp_path / "bind")
+    with with_unsent_updates(small, m):
+        assert invoke("umount", bound, "--wait", 0).exit_code == 1
+        assert invoke("umount", m, "--wait", 0).exit_code == 1
+        assert not mounts.mounted_below(tmp_path)
+    assert not processes.wait_gone([pid], PATIENCE_S)
+
+
+def test_a_killed_mount_is_found_after_a_move(small: Cluster, tmp_path: Path) -> None:
+    m, pid = mount_and_move(small, tmp_path, "writeback")
+    eventually(lambda: json.loads((small.run_directory / f"mount-{pid}.json").read_text())["device"])
+    kill(pid)
+    m.parent.rename(tmp_path / "c")
+    assert [one.mountpoint for one in mounts.running_and_abandoned(small)[1]] == [str(tmp_path / "c/m")]
+    assert invoke("umount", tmp_path / "c/m").exit_code == 1  # Nothing tells where its journal is now.
+    assert mounts.running_and_abandoned(small) == ([], [])
+
+
+def test_umount_needs_neither_the_mount_nor_an_earlier_one_of_its_device(small: Cluster, tmp_path: Path) -> None:
+    m, first = mount_and_move(small, tmp_path, "nodeleg")
+    (m / "x/m").mkdir(parents=True)
+    done("mount", small.directory, m / "x/m", "--client", "client-2")
+    (inner,) = mounts.daemons_of(m / "x/m")
+    with stopped(first):
+        assert invoke("umount", "-z", m, "--wait", 0).exit_code == 1
+        assert not mounts.mounted_below(tmp_path)
+        assert not processes.wait_gone([inner], PATIENCE_S)
+        with mounted(small.directory, m, "--client", "client-2"):  # The kernel gives out the lowest free number.
+            assert mounts.daemons_of(m) not in ([], [first])
+    assert not processes.wait_gone([first], PATIENCE_S)
