@@ -1,13 +1,13 @@
 """``qunfs locks``: list the holders and waiters of file locks, or break locks."""
 
 import json
-import os
 from typing import Annotated, Any, Final
 
 import typer
 
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, Wait
+from qunfs.cli.output import say
 from qunfs.cli.progress import finished, working
 from qunfs.cli.text_layout import columns, tell, wrapped
 
@@ -16,7 +16,9 @@ _HEADS: Final = ("state", "kind", "bytes", "pid", "NFS client")
 
 def locks(
     directory: ClusterDirectory,
-    path: Annotated[str, typer.Argument(metavar="[/PATH]", help="A file or a directory, from the root.")] = "/",
+    path: Annotated[
+        str, typer.Argument(metavar="[/PATH]", help="A file or a directory, from the root or in a mount.")
+    ] = "/",
     breaks: Annotated[bool, typer.Option("--break", help="Break all locks on this file.")] = False,
     yes: Yes = False,
     client: ClientName = None,
@@ -41,6 +43,7 @@ def locks(
     from qunfs.client.locks.claims import ClaimClient
     from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
+    from qunfs.maintenance.snapshots.user_paths import locate
     from qunfs.nfs.service import MetadataService
 
     cluster = load(directory)
@@ -52,7 +55,8 @@ def locks(
 
     async def work(core: QuClient, service: MetadataService) -> list[dict[str, Any]]:
         found = LockAdmin(service, ClaimClient(core, principal.index), names, show)
-        return await (found.break_all if breaks else found.below)(os.fsencode(path))
+        from_root = await locate(cluster, path, [core], say, strict=breaks)
+        return await (found.break_all if breaks else found.below)(b"/" + b"/".join(from_root))
 
     with working(1) as show:
         rows = finished(run_as(cluster, principal.name, wait, show, work))

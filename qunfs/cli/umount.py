@@ -29,7 +29,7 @@ def umount(
     Example:
       qunfs umount m
 
-    Exit codes: 0 unmounted, 1 not mounted, in use, its process is still there, or updates are left unsent
+    Exit codes: 0 unmounted, 1 not mounted, in use, its process is still there, or updates may be left unsent
     or were refused, 2 wrong usage.
     """
     from qunfs.admin.mounts import await_sent, folder_of, unmount_warning
