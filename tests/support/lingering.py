@@ -20,7 +20,7 @@ OBSERVES = "TEST_OBSERVES"
 """In the environment: the mount shows what the replicas have, and asks no holder for its queue."""
 
 if __name__ == "__main__":
-    del sys.argv[0]  # the word "qunfs" follows, by which ``qunfs umount`` finds the process
+    del sys.argv[0]  # the word "qunfs" follows, by which ``qunfs umount`` of earlier releases finds the process
     with (
         patch("qunfs.client.delegation.write_back_sender.GATHER_S", 3600.0),
         patch(

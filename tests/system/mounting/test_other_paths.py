@@ -5,7 +5,7 @@ import os
 import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import chdir, contextmanager
+from contextlib import chdir
 from pathlib import Path
 
 import pytest
@@ -17,6 +17,7 @@ from qunfs.host import mounts, processes
 from qunfs.maintenance.snapshots.user_paths import mounted_directories
 from tests.support.clusters import mounted, running
 from tests.support.programs import PATIENCE_S, done, eventually, needs_fuse, stopped
+from tests.support.write_back_cluster import WriteBackMount
 
 pytestmark = [pytest.mark.full, needs_fuse, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 
@@ -92,25 +93,23 @@ def test_commands_find_the_file_and_the_cluster(small: Cluster, tmp_path: Path) 
     assert not mounts.mounted_below(tmp_path)
 
 
-@contextmanager
-def with_unsent_updates(made: Cluster, m: Path) -> Iterator[None]:
-    """Stop the replica within the block, while the mount has updates for it."""
-    folder = m / f"unsent-{m.parent.parent.name}"
-    folder.mkdir()
-    (folder / "first").mkdir()
-    with stopped(processes.replica_pid(made, 0)):
-        (folder / "second").mkdir()
-        yield
-
-
 def test_umount_reports_unsent_updates_by_any_path(small: Cluster, tmp_path: Path) -> None:
-    m, pid = mount_and_move(small, tmp_path, "writeback")
-    bound = bind(m, tmp_path / "bind")
-    with with_unsent_updates(small, m):
-        assert invoke("umount", bound, "--wait", 0).exit_code == 1
-        assert invoke("umount", m, "--wait", 0).exit_code == 1
-        assert not mounts.mounted_below(tmp_path)
-    assert not processes.wait_gone([pid], PATIENCE_S)
+    holder = WriteBackMount(small, "client-1", "writeback", lingers=True, contents=tmp_path / "contents")
+    try:
+        folder = holder.delegated()
+        (tmp_path / "a").mkdir()
+        for name in ("first", "a/last"):
+            bind(holder.path, tmp_path / name)
+        assert invoke("umount", holder.path).exit_code == 0
+        (tmp_path / "first" / folder.relative_to(holder.path) / "unsent").mkdir()
+        (tmp_path / "a").rename(tmp_path / "b")
+        with stopped(processes.replica_pid(small, 0)):
+            for name in ("first", "b/last"):
+                assert invoke("umount", tmp_path / name, "--wait", 0).exit_code == 1
+            assert not mounts.mounted_below(tmp_path)
+        holder.process.wait(PATIENCE_S)
+    finally:
+        holder.kill()
 
 
 def test_a_killed_mount_is_found_after_a_move(small: Cluster, tmp_path: Path) -> None:
