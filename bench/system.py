@@ -291,7 +291,8 @@ def unmount(system: System) -> None:
     end = time.monotonic() + IN_USE_SECONDS_MAX
     while True:
         try:
-            return mounts.unmount(system.mountpoint, seconds_max=REMOUNT_SECONDS_MAX)
+            mounts.unmount(system.mountpoint, seconds_max=REMOUNT_SECONDS_MAX)
+            return
         except LocalError:
             if mounts.filesystem_at(system.mountpoint) is None or time.monotonic() > end:
                 raise

@@ -122,7 +122,7 @@ async def _run_snapshot(request: NfsRequest, name: str, key: bytes, throttle: Th
 
 
 async def _maintain_snapshot(opened: OpenedSnapshot, record: mounts.MountRecord) -> None:
-    await opened.run(replace(record, nfs_clients=[]))
+    await opened.run(lambda: replace(record, nfs_clients=[]))
 
 
 async def _run(request: NfsRequest, access: ExportChecker, throttle: Throttle) -> None:

@@ -14,9 +14,9 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.open_files import open_files
 from qunfs.base.paths import read_small
 from qunfs.host import mount_table
-from qunfs.host.directory_tracking import open_files
 from qunfs.host.mount_table import Mount, Place
 
 _NAME: Final = "qunfs-mount"
@@ -146,7 +146,9 @@ def _encoded(path: str) -> str:
 def _read(path: Path) -> Label:
     stored = json.loads(read_small(path))
     known = {name: stored[name] for name in asdict(Label())}  # A later release may add fields.
-    return Label(**known | {name: os.fsdecode(bytes.fromhex(stored[name])) for name in _PATHS})
+    for name in _PATHS:
+        known[name] = os.fsdecode(bytes.fromhex(known[name]))
+    return Label(**known)
 
 
 def _label_of_previous_release(pid: int, targets: set[str]) -> Label | None:

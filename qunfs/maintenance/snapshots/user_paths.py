@@ -104,6 +104,6 @@ def _routes(cluster: Cluster, text: str) -> list[tuple[int, Path]]:
     """
     with suppress(OSError, LocalError):  # The working directory may be the one that was removed.
         place = mount_table.place_of(pathlib.Path(text))
-        if place.mount in _mounts_of(cluster):
+        if place.mount in list(_mounts_of(cluster)):
             return list(place.routes())
     return []
