@@ -165,6 +165,7 @@ async def serve(
                     await operations.recover()
                     if gauges is not None:
                         gauges["open files"] = operations.open_files
+                        gauges[mounts.UNCOMMITTED] = operations.uncommitted
                     await _Session(operations, mountpoint, give_up).run(options, on_ready)
         finally:
             store.close()

@@ -212,6 +212,9 @@ class QunfsOperations(Handlers):
     def open_files(self) -> int:
         return len(self._handles)
 
+    def uncommitted(self) -> int:
+        return self._files.uncommitted()
+
     async def close(self) -> None:
         """Give back the read leases, and commit the writes to files that are still open."""
         if (client := self._files.write_back.client) is not None:

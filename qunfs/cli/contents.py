@@ -53,7 +53,7 @@ def gc(
         typer.Option(metavar="DURATION", help="How long to keep garbage: 90m, 7d.  gc_grace sets the default."),
     ] = "24h",
     nobody_writes: Annotated[
-        bool, typer.Option("--nobody-writes", help="Like --yes: confirm that all writers are stopped.")
+        bool, typer.Option("--nobody-writes", help="Like --yes: confirm that other writers are stopped.")
     ] = False,
     yes: Yes = False,
     dry_run: DryRun = False,
@@ -66,8 +66,8 @@ def gc(
     """Free the space of removed and overwritten contents.
 
     One run marks the blocks that no file refers to, and a run after the grace period deletes them.  To free the space
-    at once, stop all mounts, NFS servers and pushes that write, and use a grace period of 0.  Below 1h the command
-    asks first, because a file that is being written may be lost.
+    at once, use a grace period of 0.  Below 1h the command waits until this machine's mounts and NFS servers have
+    committed their writes.  It asks first, because it cannot see other writers, whose files may be lost.
 
     \b
     Example:
@@ -83,8 +83,8 @@ def gc(
     is_hasty = _parse_grace(grace) < SAFE_GRACE_S
     cluster, name = _load_replicated(directory, client, changes=True)
     if is_hasty and not dry_run:
-        loss = "with a --grace below 1h, this destroys files that are being written"
-        confirm(loss, "first stop all mounts, NFS servers and pushes, or give --grace 1h", yes or nobody_writes)
+        loss = "with a --grace below 1h, this destroys files that other machines, a push or a restore are writing"
+        confirm(loss, "first stop those, or give --grace 1h", yes or nobody_writes)
     if (source := context.get_parameter_source("grace")) and source.name == "DEFAULT":
         grace = cluster.times.changed().get("gc_grace", grace)
     seconds = _parse_grace(grace)

@@ -10,6 +10,7 @@ from qunfs.cli.output import say
 from qunfs.cli.progress import finished, working
 from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
+from qunfs.cluster.times import SAFE_GRACE_S
 from qunfs.maintenance.snapshots.scrubbing import scrub_all
 from qunfs.maintenance.upkeep import scrubbing
 from qunfs.maintenance.upkeep.garbage_collection import GcResult, collect
@@ -70,11 +71,14 @@ def run_scrub(
 
 def run_gc(cluster: Cluster, client: str, wait: float, grace_s: int, dry_run: bool) -> GcResult:
     """Run a garbage collection through :func:`run`.  Unless it is a dry run, record the result for ``qunfs status``."""
+    # Replicas refuse a commit that is too late for the cluster's own grace period, but know of no shorter one.
+    is_short = grace_s < min(SAFE_GRACE_S, cluster.times.gc_grace_s)
+    writers_s = wait if is_short and not dry_run else None
 
     async def work(survey: ReferenceScan, _: MetadataService) -> GcResult:
         began = time.time()
         async with as_job(survey, client, "gc", dry_run):
-            done = await collect(survey, grace_s * 10**9, dry_run)
+            done = await collect(survey, grace_s * 10**9, dry_run, writers_s)
         if not dry_run:
             await post_collected(cluster, client, done)
         if not (dry_run or done.undone()):

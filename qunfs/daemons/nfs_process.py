@@ -152,7 +152,7 @@ async def _run(request: NfsRequest, access: ExportChecker, throttle: Throttle) -
                 callbacks, who = Callbacks(request.host, PORTMAP_PORT), credentials_of(client)
                 manager = LockManager(locks.locker, who, store.pinned, callbacks, request.grace_seconds)
                 server = NfsServer(locks.service, access, locks.data, own, _bounds(), manager)
-                await _serve(request, server, partial(_maintain, request, core, server, blocks))
+                await _serve(request, server, partial(_maintain, request, core, server, locks.data, blocks))
 
 
 async def _handle_signals(request: NfsRequest, nursery: trio.Nursery) -> None:
@@ -203,15 +203,15 @@ async def _maintain(
     request: NfsRequest,
     core: LeaseHoldingClient,
     server: NfsServer,
+    data: FileData,
     blocks: BlockClient | None,
     record: mounts.MountRecord,
 ) -> None:
     """Run the background tasks of a live (non-snapshot) server: publish its status, and delete stale local files."""
 
     def own() -> mounts.MountRecord:
-        return replace(
-            record, nfs_clients=server.connections.clients(), statistics={REFUSED: core.holder.sender.refused}
-        )
+        statistics = {REFUSED: core.holder.sender.refused, mounts.UNCOMMITTED: data.uncommitted()}
+        return replace(record, nfs_clients=server.connections.clients(), statistics=statistics)
 
     core.yield_to(server.connections.fileno())
     if blocks is not None:

@@ -101,6 +101,10 @@ class FileData:
         """Return the capacity and free space for file contents."""
         return await self._layer.statvfs()
 
+    def uncommitted(self) -> int:
+        """Return the number of changed files and queued updates that the replicas do not have yet."""
+        return self._files.uncommitted()
+
     def shown(self, attributes: fattr3 | None) -> fattr3 | None:
         """Return the replicas' attributes, updated for writes that this server has acknowledged since."""
         if attributes is None:

@@ -112,6 +112,12 @@ class FileTable:
         """Return every file in use."""
         return list(self._open.values())
 
+    def uncommitted(self) -> int:
+        """Return the number of changed files and queued updates that the replicas do not have yet."""
+        client = self.write_back.client
+        queued = 0 if client is None else len(client.holder.backlog.entries)
+        return queued + sum(file.dirty for file in self._open.values())
+
     def pin(self, obj: int) -> OpenFile:
         """Return the object's OpenFile, creating it if necessary, and increment its reference count."""
         file = self._open.get(obj)

@@ -21,6 +21,7 @@ from qunfs.maintenance.upkeep import _missing_blocks
 from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.server_group import left_out_lines
+from qunfs.maintenance.upkeep.writers import await_commits
 from qunfs.net.blocks.messages import Listed
 from qunfs.protocol.model.errors import LocalError
 from qunfs.server.blocks.log import footprint
@@ -68,15 +69,20 @@ class GcResult:
         return "; ".join(left_out_lines(self.left_out))
 
 
-async def collect(survey: ReferenceScan, grace_ns: int, dry_run: bool = False) -> GcResult:
+async def collect(
+    survey: ReferenceScan, grace_ns: int, dry_run: bool = False, writers_s: float | None = None
+) -> GcResult:
     """Mark the blocks that no file refers to, and delete those whose grace period has passed.
 
     With a grace period of 0, blocks are deleted in the same run.  Any LocalError is raised before a block is marked.
+    With ``writers_s``, first wait that long at most for this machine's mounts to commit their writes.
     """
     holders, inventory = survey.holders, survey.inventory
     sweep = _Sweep(survey, grace_ns, dry_run)
     await holders.each(sweep.read_clock)
     holders.require_enough()
+    if writers_s is not None:  # Servers spare the blocks that are put from now on, and the scan finds the earlier ones.
+        await await_commits(survey.core.cluster, writers_s)
     await require_no_loss(survey.core)
     await survey.find_blocks(settle=not dry_run)
     await require_no_loss(survey.core)  # The replicas may have restarted during the scan.

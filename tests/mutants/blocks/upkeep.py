@@ -15,6 +15,7 @@ from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.scrubbing import Scrub
 from qunfs.maintenance.upkeep.server_group import BlockServerGroup
+from qunfs.maintenance.upkeep.writers import await_commits
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
 
@@ -226,3 +227,13 @@ def copies_go_in_name_order() -> None:
     """No garbage is collected until a long copy ends."""
     returns(tree.downwards, (), inside=Scrub.run)
     returns(BlockInventory._is_node, False)
+
+
+@mutant(
+    "a short grace period waits for commits",
+    "docs/internals/blocks.md, why nothing in use is deleted",
+    "tests/maintenance/upkeep/test_writers.py::test_each_mount_must_have_committed_once_after_the_start",
+)
+def gc_ignores_writers() -> None:
+    """The blocks of a file that is being written look like garbage."""
+    wrap(await_commits, lambda real, cluster, _wait_s: real(cluster, 0))
