@@ -159,7 +159,7 @@ class RegisterService:
                     self._lacks_room = status == DISK_FULL
                     if self._lacks_room:
                         return None
-                    copied += status == OK
+                    copied += int(status == OK)
             if self._server is not None:
                 self._server.table.commit()
         except (OSError, StorageError, ValueError, struct.error) as error:

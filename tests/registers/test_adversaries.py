@@ -4,6 +4,7 @@ import shutil
 import signal
 import time
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 import trio
@@ -172,7 +173,8 @@ async def test_a_reader_that_was_busy_does_not_hold_the_bound_against_correct_se
         assert await registers.flush(PATIENCE_S) == []
     processes.kill(system.cluster, 1)
     shutil.rmtree(system.cluster.registers_directory(1))
-    processes.start_and_wait(system.cluster, [1], system.arguments)
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]))
+    processes.start_and_wait(system.cluster, [1], system.arguments, module="tests.registers.forgetful_server")
 
     async def read():
         values.append(await registers.read("x"))

@@ -156,6 +156,7 @@ def test_all_variants_survive_the_loss_of_each_disk_in_turn(servers):
             written[key] = variant.n, servers.write(key, range(variant.write_quorum() or variant.n), bytes(40_000))
     for server in range(4):
         servers.lose(server)
+        servers.run(0.05)
         assert (servers.read(server), servers.lacks(server)) == (None, "copying")
         servers.run(2.0)
         assert servers.lacks(server) is None
