@@ -18,6 +18,8 @@ from typing import BinaryIO, Final
 import msgpack
 import trio
 
+from qunfs.admin.salvaged_registers import RegisterRows, SalvagedRegisters, rows_on
+from qunfs.base.formatting import counted, named
 from qunfs.cluster import Cluster
 from qunfs.maintenance.dump.copy import NamespaceCopy
 from qunfs.maintenance.dump.salvage import Salvage, pieces_of
@@ -102,7 +104,11 @@ def salvage(
     """
     made = cluster.genesis
     genesis, report = genesis_rows(made.uid, made.gid, made.mode, made.time_ns), list[str]()
-    with closing(Salvage(cluster.quorums, genesis)) as versions, NamespaceCopy(cluster.n) as copy:
+    with (
+        closing(Salvage(cluster.quorums, genesis)) as versions,
+        closing(SalvagedRegisters()) as registers,
+        NamespaceCopy(cluster.n) as copy,
+    ):
         origins: list[tuple[Disk, Origin]] = []
         sources: list[tuple[Path, str]] = []
         own: set[int] = set()
@@ -113,7 +119,9 @@ def salvage(
                 if _is_retired(cluster, directory):
                     report.append(f"{directory} is not used: {_RETIRED}")
                     continue
-                read = partial(_read, directory, genesis, cluster.n, versions, len(origins), place is not None, show)
+                read = partial(
+                    _read, directory, genesis, cluster.n, versions, registers, len(origins), place is not None, show
+                )
                 origin, fault = read(skips_damage=True)
                 if origin is None:  # One destroyed page ends the search for damaged rows, but others may be readable.
                     origin, fault = read(skips_damage=False)
@@ -133,6 +141,8 @@ def salvage(
                     own.add(len(origins))
                 origins.append((Disk(owner, place, is_damaged=bool(fault)), origin))
                 sources.append((directory, f"{directory}, of server {owner}: {fault or 'read'}"))
+                if server is None and (directory / "unclean").exists():
+                    report.append(f"{directory} was not closed: if its server was running, stop it and copy again")
         used, is_certain = _of_present_servers(cluster, versions, [disk for disk, _ in origins], own)
         versions._retain(used, len(origins))
         report += [line if i in used else f"{path} is not used: {_UNRELATED}" for i, (path, line) in enumerate(sources)]
@@ -143,15 +153,31 @@ def salvage(
         old = {disk.owner for disk in disks} - {disk.owner for disk in disks if disk.is_current}
         report += [f"the data of server {server} is empty, outdated or not fully rebuilt" for server in sorted(old)]
         set_aside, doubts = versions.fill(copy, chooser, show), versions.doubts(copy)
+        doubts += _add_registers(copy, cluster, registers, dict(zip(used, disks, strict=True)))
         if not chooser.is_complete:
             doubts.append("too few servers have current, undamaged data: updates may be missing; add more with --data")
         if not is_certain:
             doubts.append("the disks do not prove which resize is in effect: check that those read are current")
         written = trio.run(write_copy, copy, file, show, not doubts, cluster.key_fingerprint)
-        if was_emptied and not written.names:  # Such a dump must not replace a good one.
+        if was_emptied and not (written.names or written.own_objects):  # Such a dump must not replace a good one.
             raise LocalError("; ".join([*report, "the servers have lost all files: name their old disks with --data"]))
         written.set_aside = set_aside
         return written, report + doubts
+
+
+def _add_registers(
+    copy: NamespaceCopy, cluster: Cluster, registers: SalvagedRegisters, disks: dict[int, Disk]
+) -> list[str]:
+    """Add the registers of some disks to a dump, and return the doubts about them."""
+    doubts = []
+    if unsettled := registers.fill(copy, cluster, disks):
+        doubts.append(
+            f"too few disks agree on {counted(len(unsettled), 'register')}, such as {printable(unsettled[0])}"
+        )
+    unreadable = sorted({disk.place for number, disk in disks.items() if number in registers.unreadable})
+    if cluster.quorums.exceeds_malevolent(mask_of(unreadable)):
+        doubts.append(f"the registers of {named('server', unreadable)} are damaged, so some may be missing or outdated")
+    return doubts
 
 
 def _is_retired(cluster: Cluster, directory: Path) -> bool:
@@ -213,6 +239,7 @@ def _read(
     genesis: Genesis,
     n: int,
     versions: Salvage,
+    registers: SalvagedRegisters,
     disk: int,
     has_place: bool,
     show: Callable[[str], None],
@@ -220,6 +247,7 @@ def _read(
 ) -> tuple[Origin | None, str]:
     """Record a directory's versions.  Return its origin, or None if it is unusable, and what is wrong with it."""
     origin, fault, count = None, "", 0
+    registers.forget(disk)
     receiver, sender = multiprocessing.Pipe(duplex=False)
     arguments = receiver, sender, directory, genesis, n, skips_damage
     child = multiprocessing.get_context("fork").Process(target=_send, args=arguments)
@@ -231,6 +259,8 @@ def _read(
                 raise message
             if isinstance(message, str):
                 fault = message
+            elif isinstance(message, RegisterRows):
+                registers.take(disk, message)
             elif not isinstance(message, Origin):
                 versions.take(disk, message)
                 count += message[3] is not None
@@ -251,7 +281,7 @@ def _read(
 def _send(
     receiver: Connection, sender: Connection, directory: Path, genesis: Genesis, n: int, skips_damage: bool
 ) -> None:
-    """Send a directory's origin, pieces and faults, and then None.  This runs in the child process."""
+    """Send a directory's origin, pieces, registers and faults, and then None.  This runs in the child process."""
     receiver.close()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGPIPE, signal.SIGALRM):
         signal.signal(number, signal.SIG_DFL)
@@ -283,6 +313,8 @@ def _send(
                 if left < 0 or size > _MEMORY_BYTES // 8:
                     raise DataLost("it is damaged, and yields far more rows than it can hold")
                 send(piece)
+        for found in rows_on(directory):
+            send(found)
     except Exception as error:  # Damaged data can cause any error.
         send(error if isinstance(error, InUse) else printable(str(error).encode(errors="replace")) or repr(error))
     send(None)

@@ -6,7 +6,6 @@ import stat
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, BinaryIO, Final
 
@@ -20,10 +19,7 @@ from qunfs.cli.progress import finished, working
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
-    from qunfs.client.driver.client import QuClient
     from qunfs.cluster import Cluster
-    from qunfs.maintenance.dump.writing import DumpStats
-    from qunfs.nfs.service import MetadataService
 
 EXIT_FAILED: Final = 1
 EXIT_UNSOUND: Final = 4
@@ -74,6 +70,7 @@ def dump(
     """
     from qunfs.admin.contents import snapshot_client
     from qunfs.admin.dump_protection import BlockProtector
+    from qunfs.admin.live_dump import LiveDump
     from qunfs.admin.session import run_as
     from qunfs.cli import dump_reports, snapshot_operations
     from qunfs.cluster import load
@@ -85,39 +82,27 @@ def dump(
     if salvage:
         raise typer.Exit(_salvage(directory, file, data or []))
     asked_s = _period_s(keep)
-    omissions: list[str] = []
     with working(EXIT_FAILED) as on_progress:
         cluster = load(directory)
         name = (
             superuser_of(cluster, client, changes=False).name if snapshot is None else snapshot_client(cluster, client)
         )
         protector = BlockProtector(cluster, name, wait, _keep_s(cluster, name, asked_s), on_progress)
+        live = LiveDump(protector, wait, still, on_progress)
         with _output(file) as out:
-
-            async def work(core: "QuClient", _: "MetadataService") -> "DumpStats":
-                from qunfs.maintenance.dump.taking import Dump
-                from qunfs.maintenance.scan.namespace_loss import require_no_loss
-                from qunfs.maintenance.scan.object_lists import may_have_own_objects
-                from qunfs.protocol.model.protocol_numbers import WHOLE_DUMPS
-
-                await require_no_loss(core)
-                if cluster.protocol < WHOLE_DUMPS and await may_have_own_objects(core, cluster.quorums):
-                    omissions.append("the objects of your own types are left out until: qunfs upgrade DIR --finish")
-                protect = partial(protector.take_snapshot, core)
-                job = Dump(core, cluster.quorums, on_progress, still, cluster.key_fingerprint, protect)
-                return await job.write(out)
-
             if snapshot is None:
-                written = finished(run_as(cluster, name, wait, on_progress, work, View.START))
+                written = finished(
+                    run_as(cluster, name, wait, on_progress, lambda core, _: live.write(core, out), View.START)
+                )
             else:
                 written = snapshot_operations.dump(cluster, name, wait, snapshot, protector, out, on_progress)
     dump_reports.tell_written(written, snapshot is not None)
-    for line in omissions:
+    for line in (*live.omissions, *live.warnings):
         say(line)
     dump_reports.tell_blocks(cluster, name, written, protector.failure)
     # A read-only client can never keep blocks, so for its scripts that is no news.
     is_unprotected = protector.failure and cluster.client(name).rights == "rw"
-    if written.has_flaws or omissions or is_unprotected:
+    if written.has_flaws or live.omissions or is_unprotected:
         raise typer.Exit(EXIT_UNSOUND)
 
 

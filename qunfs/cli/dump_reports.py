@@ -1,5 +1,6 @@
 """Print what ``qunfs dump`` has written, and how long its blocks are kept."""
 
+from collections.abc import Sequence
 from datetime import datetime
 
 from qunfs.base.formatting import counted, moment_text
@@ -8,6 +9,7 @@ from qunfs.cluster import Cluster
 from qunfs.cluster.model import CONTENTS_KEY
 from qunfs.maintenance.dump.lines import Protection
 from qunfs.maintenance.dump.writing import DumpStats
+from qunfs.maintenance.scan.namespace_database import printable
 from qunfs.objects.fsck_methods import ASIDE
 
 
@@ -49,6 +51,11 @@ def tell_blocks(cluster: Cluster, client: str, written: DumpStats, failure: str)
         if failure:
             say(f"warning: not all blocks are kept as asked: {failure}")
     say(f"the blocks are encrypted: back up {cluster.client_directory(client) / CONTENTS_KEY} too")
+
+
+def registers_text(names: Sequence[bytes]) -> str:
+    """Return the number of some registers, and the name of one."""
+    return f"{counted(len(names), 'register')}, such as {printable(min(names))}"
 
 
 def kept_text(protection: Protection) -> str:

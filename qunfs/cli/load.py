@@ -41,6 +41,7 @@ def load(
     why), 2 wrong usage, 130 interrupted.
     """
     from qunfs.admin.contents import _post_missing
+    from qunfs.admin.dump_registers import RegisterLoader
     from qunfs.admin.session import run_as
     from qunfs.cli import dump_reports
     from qunfs.cluster import load as load_cluster
@@ -50,6 +51,7 @@ def load(
     with working(EXIT_FAILED) as on_progress:
         cluster = load_cluster(directory)
         name = superuser_of(cluster, client, changes=True).name
+        registers = RegisterLoader(cluster, name, wait)
         with open(sys.stdin.fileno() if file == "-" else file, "rb", closefd=file != "-") as source:
             of = ""
             if source.seekable():
@@ -59,11 +61,11 @@ def load(
 
             async def work(core: "QuClient", _: "MetadataService") -> Load:
                 loading = Load(core, cluster.n, on_progress, of, cluster.key_fingerprint, cluster.protocol)
-                await loading.run(source, lambda: _post_missing(cluster, name))
+                await loading.run(source, lambda: _post_missing(cluster, name), registers.load)
                 return loading
 
             end = finished(run_as(cluster, name, wait, on_progress, work))
-    dump_reports.tell_counts(end.directories, end.files, end.names, end.own_objects, 0)
+    dump_reports.tell_counts(end.directories, end.files, end.names, end.own_objects, registers.loaded)
     if end.replicated:
         where = shlex.quote(str(directory))
         if not cluster.replicates_contents:
@@ -78,4 +80,7 @@ def load(
     if end.kept_objects:
         objects = counted(len(end.kept_objects), "object")
         say(f"not loaded, since this cluster has another state of them: {objects} of your own types")
+    for reason, names in registers.left_out.items():
+        say(f"not loaded, since {reason}: {dump_reports.registers_text(names)}")
+    if end.kept_objects or registers.left_out:
         raise typer.Exit(EXIT_INCOMPLETE)

@@ -25,9 +25,10 @@ from qunfs.objects import REGISTRY
 from qunfs.objects.fsck_methods import ASIDE
 from qunfs.objects.genesis import genesis_rows
 from qunfs.objects.ids import ROOT
-from qunfs.objects.state import pack_entry, unpack_entry
+from qunfs.objects.own_type_ids import OWN_TYPE, id_of
+from qunfs.objects.state import pack_entry, unpack_attributes, unpack_entry
 from qunfs.protocol.model.history import Candidate
-from qunfs.protocol.model.operation import FINAL_KEY
+from qunfs.protocol.model.operation import FINAL_KEY, TYPE_KEY
 from qunfs.protocol.replica import duplicate_requests
 from qunfs.server.store import ReplicaStore, open_store, set_aside
 from tests.support.commands import here
@@ -127,6 +128,19 @@ def ruin(tmp_path: Path, tree: tuple[Rows, list[bytes]]) -> Ruin:
     for folder in ("servers", "clients"):
         shutil.rmtree(made.directory / folder)  # Salvage needs no keys.
     return Ruin(made, *tree)
+
+
+def test_own_objects_and_loss_notes_are_salvaged_despite_a_liar(ruin: Ruin) -> None:
+    own, file = id_of("shelf", "x"), ruin.named(b"linked")
+    attributes = unpack_attributes(ruin.rows[file][b"a"])
+    attributes.rdev = (7 << 8 | 28, 100)
+    ruin.rows = ruin.rows | {own: {TYPE_KEY: OWN_TYPE.encode(), b"Sa": b"1"}}
+    ruin.write((0, 1, 4, 5))
+    ruin.change((0, 1, 4, 5), file, {b"a": attributes.pack()})
+    ruin.change([5], own, {b"Sa": b"forged"})
+    lines = [json.loads(line) for line in ruin.salvage()]
+    assert lines[0] == {"object": f"{own:016x}", "rows": [["Sa", "1"]], "last": True}
+    assert [line["loss"] for line in lines if "loss" in line] == [28]
 
 
 def test_four_disks_give_the_same_dump_as_a_quorum(ruin: Ruin) -> None:

@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
+from qunfs.maintenance.dump.lines import RegisterLine, pack_line
 from qunfs.maintenance.scan.namespace_database import ReadState, ScanDatabase, signed
 from qunfs.nfs.types import fattr3
 from qunfs.objects import state as layout
@@ -30,6 +31,7 @@ _SCHEMA: Final = (
     "CREATE TABLE met (id INTEGER PRIMARY KEY, count INTEGER)",
     "CREATE TABLE nameless (id INTEGER PRIMARY KEY)",
     "CREATE TABLE own (id BLOB, key BLOB, value BLOB, PRIMARY KEY (id, key)) WITHOUT ROWID",
+    "CREATE TABLE register (line BLOB)",
 )
 _NAMED: Final = """
 FROM tree t CROSS JOIN entry e ON e.dir = t.id CROSS JOIN object o ON o.id = e.obj WHERE o.directory AND o.state = 1
@@ -161,6 +163,14 @@ class NamespaceCopy(ScanDatabase):
         """Yield the id, key and value of each row of a user-defined object, in that order."""
         for prefix, key, value in self.each("SELECT * FROM own ORDER BY id, key"):
             yield int.from_bytes(prefix), key, value
+
+    def take_register(self, line: RegisterLine) -> None:
+        """Record a register."""
+        self._db.execute("INSERT INTO register VALUES (?)", (pack_line(line),))
+
+    def register_lines(self) -> Iterator[bytes]:
+        """Yield the encoded lines of the registers."""
+        return (line for (line,) in self.each("SELECT line FROM register ORDER BY rowid"))
 
     def _set_row(self, obj: int, row: bytes | None) -> None:
         """Replace an object's attributes row, and clear its target."""

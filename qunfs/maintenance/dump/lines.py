@@ -23,6 +23,8 @@ from qunfs.objects.own_type_ids import is_own
 from qunfs.objects.state import DIRECTORY_BYTES, FIRST_COOKIE, Attributes, Extension
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.packing import pack
+from qunfs.registers.limits import LISTED_BOUND_S, NAME_BYTES_MAX, VALUE_BYTES_MAX
+from qunfs.registers.variants import Variant, possible_variants
 
 FORMAT: Final = "qunfs dump 1"
 EXTENSIONS_SINCE: Final = 14
@@ -83,6 +85,18 @@ class ObjectLine(NamedTuple):
     is_last: bool
 
 
+class RegisterLine(NamedTuple):
+    """The line for a register."""
+
+    name: bytes
+    variant: Variant
+    is_default: bool
+    """True if programs got this variant in the old cluster without naming one."""
+    is_valid: bool
+    """False if the writer's key or rights were gone, so that the value could not be read."""
+    value: bytes
+
+
 class ObjectMetadata(NamedTuple):
     """An object's metadata: attributes, symlink target or root hash of its contents, and extended attributes."""
 
@@ -132,7 +146,7 @@ def as_argument(attributes: Attributes) -> tuple[object, ...]:
     return (*numbers, a.atime, a.mtime, a.ctime, a.store, a.generation, *optional)
 
 
-Line = Header | ObjectLine | Directory | EntryLine | TrailerLine
+Line = Header | ObjectLine | RegisterLine | Directory | EntryLine | TrailerLine
 
 
 # ---- to JSON
@@ -160,6 +174,10 @@ def _fields(line: Line) -> dict[str, Any]:
     if isinstance(line, ObjectLine):
         rows = [[_text(key), _text(value)] for key, value in line.rows]
         return {"object": _id(line.obj), "rows": rows, "last": line.is_last}
+    if isinstance(line, RegisterLine):
+        variant = {"variant": line.variant.name, "f": line.variant.f, "theta": line.variant.theta}
+        flags = {"default": line.is_default, "valid": line.is_valid}
+        return {"register": _text(line.name), **variant, **flags, "value": _text(line.value)}
     if isinstance(line, Header):
         key = {} if line.key_fingerprint is None else {"key_fingerprint": line.key_fingerprint.hex()}
         needs = {"protocol": line.protocol} if line.protocol else {}
@@ -227,6 +245,8 @@ def parse_line(line: bytes) -> Line:
             found = _parse_directory(fields)
         elif "object" in fields:
             found = _parse_object(fields)
+        elif "register" in fields:
+            found = _parse_register(fields)
         elif "end" in fields:
             found = _parse_end(fields)
         else:
@@ -318,6 +338,18 @@ def _parse_object(fields: _Fields) -> ObjectLine:
     if not is_own(obj) or not all(is_state_row(*row) for row in rows) or len(pack(rows)) > _OBJECT_BYTES_MAX:
         raise InvalidLine("invalid id or rows of a user-defined object")
     return ObjectLine(obj, rows, fields.take("last", bool))
+
+
+def _parse_register(fields: _Fields) -> RegisterLine:
+    name = fields.text("register")
+    value = fields.text("value")
+    variants = {
+        one.name: one for one in possible_variants(fields.take("f", int), fields.take("theta", int), LISTED_BOUND_S)
+    }
+    variant = variants.get(fields.take("variant", str))
+    if variant is None or not 0 < len(name) <= NAME_BYTES_MAX or len(value) > VALUE_BYTES_MAX:
+        raise InvalidLine("invalid name, variant or value of a register")
+    return RegisterLine(name, variant, fields.take("default", bool), fields.take("valid", bool), value)
 
 
 def _parse_end(fields: _Fields) -> TrailerLine:

@@ -4,8 +4,8 @@ The root directory is written last, after the dump's end has been verified and a
 no loaded file is visible, and an interrupted load can be rerun.  A *piece* is the packed record that carries an object,
 or a part of a large one, in an update.
 
-User-defined objects are visible as soon as they are stored.  So their lines wait in a temporary file until the dump's
-end has been verified.
+Registers and user-defined objects are visible as soon as they are stored.  So their lines wait in a temporary file
+until the dump's end has been verified.
 """
 
 import os
@@ -26,6 +26,7 @@ from qunfs.maintenance.dump.lines import (
     ObjectLine,
     ObjectMetadata,
     Protection,
+    RegisterLine,
     TrailerLine,
     as_argument,
     parse_line,
@@ -204,14 +205,22 @@ class Load:
         """Ids of objects that already exist in part at the replicas."""
         self.directories = self.files = self.names = self.replicated = 0
 
-    async def run(self, file: BinaryIO, on_replicated: Callable[[], Awaitable[None]] | None = None) -> TrailerLine:
+    async def run(
+        self,
+        file: BinaryIO,
+        on_replicated: Callable[[], Awaitable[None]] | None = None,
+        on_registers: Callable[[Iterable[RegisterLine]], Awaitable[None]] | None = None,
+    ) -> TrailerLine:
         """Load a dump from a file, and return its last line.  Raise LocalError on failure, naming any invalid line.
 
-        If any file has replicated contents, ``on_replicated`` is called before the files become visible.
+        If any file has replicated contents, ``on_replicated`` is called before the files become visible.  So is
+        ``on_registers``, which must store them.
         """
         with TemporaryFile() as self._deferred:
             end = await self._store_tree(file)
             self.kept_objects = await load_own_objects(self._core, self._deferred_lines(ObjectLine))
+            if on_registers:
+                await on_registers(self._deferred_lines(RegisterLine))
         assert self._open is not None
         if self.replicated and on_replicated:
             await on_replicated()
@@ -266,6 +275,8 @@ class Load:
         elif isinstance(parsed, ObjectLine):
             self._deferred.write(line)
             self.own_objects += parsed.is_last
+        elif isinstance(parsed, RegisterLine):
+            self._deferred.write(line)
         elif isinstance(parsed, TrailerLine):
             self._expect(parsed, digest())
             return parsed

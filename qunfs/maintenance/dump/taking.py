@@ -34,10 +34,13 @@ class Dump:
     """Fingerprint of the cluster's contents key."""
     protect: Callable[[Mirror, bool], Awaitable[Protection | None]] | None = None
     """A function that keeps the blocks of a mirror's files, if it can.  It is told whether they are of one moment."""
+    add_registers: Callable[[NamespaceCopy], Awaitable[None]] | None = None
 
     async def write(self, file: BinaryIO) -> DumpStats:
         """Read the namespace and write the dump.  Raises OSError, and LocalError if the tree cannot be read."""
         with NamespaceCopy(self.quorums.n) as copy:
+            if self.add_registers:
+                await self.add_registers(copy)
             with closing(MirrorWithOwnObjects(self.quorums, self.on_progress)) as mirror:
                 moment = await mirror.update(self.core, self.still_s)
                 set_aside = await fill_copy(copy, mirror, keeps_nameless=not moment)

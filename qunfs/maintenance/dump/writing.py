@@ -207,11 +207,16 @@ class Writer:
                 self._put(line)
             self.written.own_objects += 1
             await trio.lowlevel.checkpoint()
+        for packed in self._copy.register_lines():
+            self._put_packed(packed)
+            self.written.registers += 1
         done = await self._lines.give()
         self._put(TrailerLine(done.directories, done.files, done.names, done.moment, self._digest.hexdigest()))
         return done
 
     def _put(self, line: Line) -> None:
-        packed = pack_line(line)
+        self._put_packed(pack_line(line))
+
+    def _put_packed(self, packed: bytes) -> None:
         self._digest.update(packed)
         self._file.write(packed)

@@ -1,0 +1,131 @@
+"""Read the registers of applications for a dump, and write them into the cluster that loads it."""
+
+import re
+from collections.abc import Iterable
+from contextlib import AsyncExitStack, suppress
+from itertools import islice
+from typing import Final
+
+import trio
+
+from qunfs.base.exception_groups import main_error
+from qunfs.base.formatting import in_words
+from qunfs.client.driver.register_copies import open_copies
+from qunfs.client.driver.registers import Registers, open_registers
+from qunfs.client.driver.timeouts import move_on_if_stalled
+from qunfs.cluster import Cluster
+from qunfs.maintenance.dump.copy import NamespaceCopy
+from qunfs.maintenance.dump.lines import RegisterLine
+from qunfs.protocol.model.errors import LocalError, OperationRefused, QunfsError
+from qunfs.registers.client import Unsettled
+from qunfs.registers.limits import OPERATIONS_AT_ONCE, PATIENCE_S
+from qunfs.registers.variants import Variant, u_dissemination
+
+OWN_NAMES: Final = re.compile(
+    rb"mounts/[^/]+/(\d+|proofs|folders(/[0-9a-f]{32})?)"
+    rb"|upkeep/((gc|scrub|snapshot)(-progress)?|scrub-position|scrub-undecryptable)"
+    rb"|contents/(scrubbed|pinned|missing|folders/[0-9a-f]{32})"
+)
+"""The names of qunfs's own registers.  A prefix would not do, because applications may use any other name."""
+_WAIT_MIN_S: Final = 3 * PATIENCE_S
+"""Minimum timeout.  It outlasts the time for which a listing waits for one slow server."""
+_TOO_FEW: Final = "too few servers answer about registers; see: qunfs status DIR"
+
+
+def take_register(
+    copy: NamespaceCopy, cluster: Cluster, name: bytes, variant: Variant, value: bytes, is_valid: bool
+) -> None:
+    """Add a register to a dump, unless it is one of qunfs's own, which are true only of the cluster that has them."""
+    if not OWN_NAMES.fullmatch(name):
+        is_default = variant == u_dissemination(cluster.t)
+        copy.take_register(RegisterLine(name, variant, is_default, is_valid, value))
+
+
+async def read_registers(cluster: Cluster, client: str, wait: float, copy: NamespaceCopy) -> str:
+    """Add the registers of a running cluster to a dump.  Return why some may be missing, or an empty string."""
+    failure = ""
+    try:
+        async with open_copies(cluster, client) as copies:
+            while True:
+                with move_on_if_stalled(max(wait, _WAIT_MIN_S)) as timeout:
+                    page = await copies.next_page()
+                if timeout.cancelled_caught:
+                    return _TOO_FEW
+                if page is None:
+                    break
+                for one in page:
+                    take_register(copy, cluster, one.name, one.variant, one.value, one.is_valid)
+    except* QunfsError as errors:
+        failure = in_words(main_error(errors))
+    return failure
+
+
+class RegisterLoader:
+    """A writer of a dump's registers.  It signs them anew, because a signature is valid in one cluster only."""
+
+    def __init__(self, cluster: Cluster, client: str, wait: float) -> None:
+        self._cluster = cluster
+        self._client = client
+        self._wait = max(wait, _WAIT_MIN_S)
+        self._default = u_dissemination(cluster.t)
+        self._opened: dict[Variant, Registers] = {}
+        self.loaded = 0
+        self.left_out: dict[str, list[bytes]] = {}
+        """Map from a reason to the names of the registers that were not loaded for it."""
+
+    async def load(self, lines: Iterable[RegisterLine]) -> None:
+        """Write the registers that have no value yet.  Raises LocalError if too few servers answer."""
+        remaining = iter(lines)
+        async with AsyncExitStack() as stack:
+            while some := list(islice(remaining, OPERATIONS_AT_ONCE)):
+                for variant in {one for line in some for one in self._variants_for(line)} - self._opened.keys():
+                    opening = open_registers(self._cluster, variant, self._client)
+                    self._opened[variant] = await stack.enter_async_context(opening)
+                with move_on_if_stalled(self._wait) as timeout:
+                    async with trio.open_nursery() as nursery:
+                        for line in some:
+                            nursery.start_soon(self._load_one, line)
+                if timeout.cancelled_caught:
+                    raise LocalError(f"{_TOO_FEW}, and run this again")
+            # The writes of some variants return before any server has them.
+            for variant, registers in self._opened.items():
+                if len(await registers.flush()) > variant.f:
+                    raise LocalError(f"{_TOO_FEW}, and run this again")
+
+    def _variants_for(self, line: RegisterLine) -> list[Variant]:
+        """Return the variants in which programs may look for a register, of those that fit this cluster.
+
+        The default variant depends on the cluster's ``t``, but a program may also have named the old default itself.
+        """
+        variants = [line.variant]
+        if line.is_default and line.variant != self._default:
+            variants.insert(0, self._default)
+        return [one for one in variants if one.n <= self._cluster.n]
+
+    async def _load_one(self, line: RegisterLine) -> None:
+        variants = self._variants_for(line)
+        if not line.is_valid:
+            reasons = ["the old cluster could not verify the writer"]
+        elif not variants:
+            reasons = [f"{line.variant.name} with f={line.variant.f} needs {line.variant.n} servers"]
+        else:
+            reasons = [await _write(self._opened[variant], line) for variant in variants]
+        if reason := next(filter(None, reasons), ""):
+            self.left_out.setdefault(reason, []).append(line.name)
+        else:
+            self.loaded += 1
+
+
+async def _write(registers: Registers, line: RegisterLine) -> str:
+    """Write a register unless it has a value.  Return why it does not have the dump's value, or an empty string."""
+    try:
+        present = None
+        with suppress(Unsettled):  # An interrupted load can leave a register without an agreed value.
+            present = await registers.read(line.name)
+        if present is None:
+            await registers.write(line.name, line.value)
+        elif present != line.value:
+            return "this cluster has another value"
+    except OperationRefused as error:
+        return str(error)
+    return ""

@@ -1,0 +1,51 @@
+"""Dump a running cluster: its tree, its user-defined objects and its registers."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from typing import BinaryIO
+
+from qunfs.admin.dump_protection import BlockProtector
+from qunfs.admin.dump_registers import read_registers
+from qunfs.client.driver.client import QuClient
+from qunfs.maintenance.dump.copy import NamespaceCopy
+from qunfs.maintenance.dump.taking import Dump
+from qunfs.maintenance.dump.writing import DumpStats
+from qunfs.maintenance.scan.namespace_loss import require_no_loss
+from qunfs.maintenance.scan.object_lists import may_have_own_objects
+from qunfs.protocol.model.protocol_numbers import REGISTER_LISTINGS, WHOLE_DUMPS
+
+
+@dataclass(slots=True)
+class LiveDump:
+    """A job that writes one dump from running replicas."""
+
+    protector: BlockProtector
+    wait: float
+    still_s: float
+    show: Callable[[str], None]
+    omissions: list[str] = field(default_factory=list)
+    """What the dump lacks, and why."""
+    warnings: list[str] = field(default_factory=list)
+    """What the dump may lack, because an upgrade is not finished."""
+
+    async def write(self, core: QuClient, file: BinaryIO) -> DumpStats:
+        """Write the dump.  Raises OSError, and LocalError if the tree cannot be read or the replicas have lost it."""
+        cluster = core.cluster
+        await require_no_loss(core)
+        if cluster.protocol < WHOLE_DUMPS and await may_have_own_objects(core, cluster.quorums):
+            self.omissions.append("the objects of your own types are left out until: qunfs upgrade DIR --finish")
+        protect = partial(self.protector.take_snapshot, core)
+        add_registers = partial(self._add_registers, core)
+        job = Dump(core, cluster.quorums, self.show, self.still_s, cluster.key_fingerprint, protect, add_registers)
+        return await job.write(file)
+
+    async def _add_registers(self, core: QuClient, copy: NamespaceCopy) -> None:
+        failure = await read_registers(core.cluster, core.principal.name, self.wait, copy)
+        if not failure:
+            return
+        # Most clusters have no registers, and their backups must not seem to fail throughout a rolling upgrade.
+        if core.cluster.protocol < REGISTER_LISTINGS:
+            self.warnings.append(f"warning: any registers are left out: {failure}")
+        else:
+            self.omissions.append(f"registers may be missing: {failure}")
