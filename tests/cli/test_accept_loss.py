@@ -72,7 +72,7 @@ def test_nothing_is_collected_or_displaced_until_the_loss_is_accepted(tmp_path) 
             site.text("accept-loss")
         assert site.listed() == [good]
         assert site.do(blocks_held) == held
-        site.text("snapshot restore", "latest", "/")
+        site.text("snapshot restore", "latest", "/", "--yes")
         assert site.do(User.read, b"thesis") == b"text"
         assert upkeep_run.look(made, "client-1", "snapshot").trouble
         site.text("accept-loss", "--yes")
