@@ -19,7 +19,7 @@ from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher, Damaged
 from qunfs.maintenance.mirror.change_feed import ChangeFeedReader
 from qunfs.maintenance.scan.throttle import Throttle
-from qunfs.maintenance.snapshots.catalog import ID_DIGITS, Catalog, CatalogEntry
+from qunfs.maintenance.snapshots.catalog import ID_DIGITS, Catalog, CatalogEntry, correction_ns
 from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.server_group import READ_TOGETHER, BlockCopies, BlockServerGroup
 from qunfs.net.blocks import placing
@@ -73,6 +73,8 @@ class BlockMover:
         """Map from each failed old server to its error.  Such a server may have held the last copy of a block."""
         self._is_last = False
         self._clock = JobClock()
+        self._corrections_ns: dict[int, int] = {}
+        """Map from each old server to what must be added to the ends of its pins, because its date is wrong."""
 
     def close(self) -> None:
         self._db.close()
@@ -116,9 +118,7 @@ class BlockMover:
         while rows := self._db.execute(_NEXT, (_PAGE,)).fetchall():
             self._show(f"{done:,} of {total:,} blocks copied")
             by_name = groupby(rows, key=lambda row: row[0])
-            reports = {
-                name: {s: BlockMetadata(*PROMISE.unpack(packed)) for _, s, packed in some} for name, some in by_name
-            }
+            reports = {name: {s: self._report(s, packed) for _, s, packed in some} for name, some in by_name}
             await self._copy(old, reports, pace)
             self._db.execute("DELETE FROM listed WHERE name <= ?", (rows[-1][0],))
             done += len(reports)
@@ -140,6 +140,7 @@ class BlockMover:
             self._clock.require_same(catalog.now_ns)
         except OSError as error:
             raise LocalError(f"the old set of block servers cannot be copied: {error}") from error
+        self._corrections_ns |= {server: correction_ns(date, catalog.now_ns) for server, date in catalog.dates.items()}
         return listings
 
     async def _require_no_loss(self, is_first: bool, server: int) -> None:
@@ -154,6 +155,12 @@ class BlockMover:
         self._clock.require_same(condition.now_ns)
         if condition.losses:
             raise OSError("it has lost blocks that were copied to it")
+
+    def _report(self, server: int, packed: bytes) -> BlockMetadata:
+        report = BlockMetadata(*PROMISE.unpack(packed))
+        if not report.until_ns:
+            return report
+        return report._replace(until_ns=report.until_ns + self._corrections_ns.get(server, 0))
 
     def _take_listed(self, server: int, rows: bytes) -> None:
         starts = range(0, len(rows), NEWS_ROW_BYTES)

@@ -131,11 +131,14 @@ class Snapshot(NamedTuple):
         return str(self.listing)
 
 
+def correction_ns(server_ns: int, now_ns: int) -> int:
+    """Return what to add to an expiry date from a server whose date is ``server_ns``, if the date is ``now_ns``."""
+    return now_ns - server_ns if abs(now_ns - server_ns) > SKEW_NS else 0
+
+
 def redated(rows: Sequence[CatalogRow], server_ns: int, now_ns: int) -> list[CatalogRow]:
     """Return the rows of a server whose date is ``server_ns``, with the same time left from the date ``now_ns``."""
-    if abs(now_ns - server_ns) <= SKEW_NS:
-        return list(rows)
-    return [row._replace(until_ns=row.until_ns - server_ns + now_ns) for row in rows]
+    return [row._replace(until_ns=row.until_ns + correction_ns(server_ns, now_ns)) for row in rows]
 
 
 def believed(b: int, catalogs: Mapping[int, Sequence[CatalogRow]]) -> list[CatalogEntry]:
@@ -185,6 +188,8 @@ class Catalog:
         """Map from server to the catalog rows in its most recent reply."""
         self.headless: list[CatalogEntry] = []
         """Snapshots that the last call of :meth:`snapshots` found listed, but whose header blocks are lost."""
+        self.dates: dict[int, int] = {}
+        """Map from server to its date at the last request."""
         self.now_ns = 0
         """Median of the servers' clocks at the last request.  It is used because this machine's clock may be wrong."""
 
@@ -208,6 +213,7 @@ class Catalog:
                 "no block server answers; qunfs contents serve runs them without replicas; to start all: qunfs up DIR"
             )
         self._holders.require_enough()
+        self.dates = dates
         self.now_ns = median_low(dates.values())
         self.rows = {server: redated(rows[server], dates[server], self.now_ns) for server in rows}
         listings = believed(self._holders.quorums.b, self.rows)

@@ -426,6 +426,15 @@ async def test_snapshots_arrive_with_the_time_that_is_left_after_an_outage(move)
     assert {round((until_ns - time.time_ns()) / DAY_NS) for until_ns in ends} == {25}
 
 
+@pytest.mark.parametrize("days", [-400, 400])
+async def test_pins_from_old_servers_with_a_wrong_date_keep_their_length(move, days):
+    (name,) = await move.put(1, 1, at=[0, 1])
+    await move.pin([name], time.time_ns() + 3 * DAY_NS)
+    move.old.wrong_ns[:2] = [days * DAY_NS] * 2
+    await move.one_pass()
+    assert [round((until_ns - time.time_ns()) / DAY_NS) for _, until_ns in move.pins(name)] == [3] * 3
+
+
 @pytest.mark.parametrize("side", ["old", "new"])
 async def test_no_pin_is_carried_between_different_dates(move, side):
     await move.old.forger(UPKEEP).flood(1)

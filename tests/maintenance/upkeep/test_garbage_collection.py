@@ -1,4 +1,5 @@
 import errno
+import time
 
 import pytest
 import trio
@@ -11,6 +12,7 @@ from qunfs.client.driver.client import QuClient
 from qunfs.cluster.times import SAFE_GRACE_S
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.upkeep import server_group
+from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.net.blocks.messages import Listed
 from qunfs.objects.contents import FRESH_NS
@@ -122,6 +124,7 @@ def test_a_slow_survey_does_not_count_as_grace(house: UpkeepCluster, monkeypatch
     async def slowly(survey: ReferenceScan, settle: bool) -> None:
         await find(survey, settle)
         monkeypatch.setattr(BlockClient, "usage", a_day_later)
+        monkeypatch.setattr(JobClock, "now", lambda _: time.time_ns() + 86400 * 10**9)
 
     monkeypatch.setattr(ReferenceScan, "find_blocks", slowly)
     assert house.do(deleted, 3600 * 10**9) == 0

@@ -3,6 +3,7 @@
 from qunfs.maintenance.snapshots import catalog, taking
 from qunfs.maintenance.snapshots.catalog import Catalog
 from qunfs.maintenance.snapshots.pinning import SnapshotPinner
+from qunfs.maintenance.upkeep.garbage_collection import _Sweep
 from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.server.blocks import run_clock
 from qunfs.server.blocks.index import Index
@@ -70,6 +71,17 @@ def pins_are_made_under_any_date() -> None:
 
 
 @mutant(
+    "gc notices a new date",
+    WHERE,
+    "tests/maintenance/upkeep/test_faults.py::test_a_date_that_is_set_back_during_gc_stops_the_sweep",
+    quick=False,
+)
+def gc_sweeps_under_any_date() -> None:
+    """All marks look old."""
+    returns(JobClock.require_same, None, inside=_Sweep._sweep)
+
+
+@mutant(
     "a resize compares the dates",
     WHERE,
     "tests/maintenance/resize/test_blocks.py::test_no_pin_is_carried_between_different_dates",
@@ -77,6 +89,16 @@ def pins_are_made_under_any_date() -> None:
 def pins_are_carried_under_any_date() -> None:
     """The snapshots expire as they arrive."""
     returns(JobClock.require_same, None)
+
+
+@mutant(
+    "a resize carries the time left",
+    EXPIRY,
+    "tests/maintenance/resize/test_blocks.py::test_pins_from_old_servers_with_a_wrong_date_keep_their_length",
+)
+def pins_are_carried_by_date() -> None:
+    """Old servers with a wrong date fill the new disks."""
+    returns(catalog.correction_ns, 0)
 
 
 @mutant("catalogs are compared by the time left", EXPIRY, f"{DATES}the_time_left_does_not_depend_on_any_date")
