@@ -50,7 +50,7 @@ def test_a_second_server_does_not_start_empty_so_its_disk_can_come_back(tmp_path
             up(made.directory)
         assert not has_data(made, 1)
         with pytest.raises(LocalError, match="server 2 cannot start empty now"):
-            rebuild(made.directory, 2, from_nothing=True, force=True)
+            rebuild(made.directory, 2, from_nothing=True, force=True, yes=True)
         assert has_data(made, 2)
 
         processes.start_and_wait(made, [1], ASYNC)  # which runs "qunfs serve"
@@ -71,7 +71,7 @@ def test_data_is_not_set_aside_under_a_file_with_which_the_server_would_not_star
     config_updates.add_client(made.directory, "new")
     (made.directory / cluster.FILE_NAME).write_bytes(older)
     with pytest.raises(LocalError, match="version 1 is older than version 2"):
-        rebuild(made.directory, 3, from_nothing=True, force=True)
+        rebuild(made.directory, 3, from_nothing=True, force=True, yes=True)
     assert made.data_directory(3).exists()
 
 

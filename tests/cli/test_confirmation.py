@@ -8,6 +8,8 @@ import sys
 import pytest
 
 from qunfs.cli.confirmation import NotConfirmed, confirm
+from qunfs.cluster import create, load
+from tests.support.commands import here
 
 
 @contextlib.contextmanager
@@ -44,3 +46,11 @@ def test_only_the_option_agrees_where_nobody_can_see_and_answer_the_question(mon
         with pytest.raises(NotConfirmed, match=r"LOSS.*--yes.*SAFE"):
             confirm("LOSS", "SAFE", yes=False)
         confirm("LOSS", "SAFE", yes=True)
+
+
+@pytest.mark.parametrize("line", ["client remove {} client-2", "locks {} /db --break", "resize {} -t 1 --skip-check"])
+def test_a_command_asks_before_it_changes_anything(tmp_path, line):
+    made = create(tmp_path / "c", b=0, clients=2)
+    with pytest.raises(NotConfirmed):
+        here(*line.format(made.directory).split())
+    assert load(made.directory) == made
