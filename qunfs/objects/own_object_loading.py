@@ -61,6 +61,11 @@ def is_state_row(key: bytes, value: bytes) -> bool:
     return key >= FIRST_ROW and key != LOADING_ROW and len(key) <= _KEY_BYTES_MAX and len(value) <= _VALUE_BYTES_MAX
 
 
+def is_partly_loaded(view: ObjectView) -> bool:
+    """Return whether an object has some pieces of a load, but not the last."""
+    return view.get(LOADING_ROW) is not None
+
+
 def _require_load(root: ObjectView) -> None:
     if root.get(DUMP_ROW) is None:
         raise Refusal(nfsstat3.NFS3ERR_NOTEMPTY)
@@ -68,7 +73,7 @@ def _require_load(root: ObjectView) -> None:
 
 def _is_complete(view: ObjectView) -> bool:
     """Return whether an object has a state, from its own methods or from a load."""
-    return view.get(LOADING_ROW) is None and next(view.scan(FIRST_ROW), None) is not None
+    return not is_partly_loaded(view) and next(view.scan(FIRST_ROW), None) is not None
 
 
 def _store(view: ObjectView, rows: Sequence[Any], is_last: bool) -> None:

@@ -15,7 +15,7 @@ from qunfs.api.own_types.object_type import UserDefinedMethod
 from qunfs.api.own_types.time_limit import TooSlow, limited
 from qunfs.api.own_types.user_object_state import RowState
 from qunfs.api.own_types.values import encoded, packed, unpacked
-from qunfs.objects.own_object_loading import LOADING_ROW
+from qunfs.objects.own_object_loading import is_partly_loaded
 from qunfs.objects.own_type_ids import full_name, id_of
 from qunfs.protocol.model.operation import Context, Method, MethodClass, MethodFailed, ObjectView, Registry
 from qunfs.protocol.model.packing import pack
@@ -146,7 +146,7 @@ def _run(
     method: UserDefinedMethod[..., Any], call: CallArgument, view: ObjectView, header: _ObjectHeader
 ) -> tuple[CallOutcome, _Changes]:
     """Return a method's outcome and its changes without applying them.  Slow runs are cached."""
-    if view.get(LOADING_ROW) is not None:
+    if is_partly_loaded(view):
         return CallOutcome(header.updates, "the object is partly loaded from a dump: let qunfs load finish"), []
     if header.full_name != full_name(method.of.name, call.name):
         return CallOutcome(header.updates, "another object has the same id: choose another name"), []

@@ -1,5 +1,6 @@
 """Mutants of the rules by which replicas load user-defined objects."""
 
+from qunfs.api.own_types import execution
 from qunfs.objects import own_object_loading
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns
@@ -18,3 +19,9 @@ def objects_are_loaded_at_any_time() -> None:
 def a_load_overwrites_objects() -> None:
     """A load mixes old rows into a newer state."""
     returns(own_object_loading._is_complete, False)
+
+
+@mutant("methods wait for a load", RULE, f"{TESTS}a_partly_loaded_object_refuses_calls_until_the_load_is_repeated")
+def methods_run_on_partly_loaded_objects() -> None:
+    """A method computes with half of a state, and the load then overwrites its changes."""
+    returns(own_object_loading.is_partly_loaded, False, inside=execution._run)
