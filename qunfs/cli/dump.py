@@ -143,7 +143,7 @@ def _salvage(directory: Path, file: str, copies: list[Path]) -> int:
     for line in report:
         say(line)
     dump_reports.tell_written(written, True, "")
-    dump_reports.tell_blocks(cluster, cluster.clients[0].name, written, "salvage takes no snapshot")
+    dump_reports.tell_blocks(cluster, cluster.client().name, written, "salvage takes no snapshot")
     return EXIT_UNSOUND if not written.moment or written.has_flaws else 0
 
 
