@@ -1,8 +1,8 @@
 """Garbage collection of a contents folder: delete the data of files that other clients have removed.
 
 Each mount or NFS server does this for its own contents folder.  As with blocks, one run marks a file, and a run after
-the grace period deletes it.  ``FOLDER/garbage`` has one line per mark, with the file's id and the time.  The mtime of
-that file is the end of the last run.
+the grace period deletes it.  ``FOLDER/garbage`` has one line per mark, with the file's id and the time by the
+:class:`FolderClock`.  The mtime of that file is the end of the last run.
 """
 
 import logging
@@ -10,6 +10,7 @@ import math
 import os
 import re
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -25,10 +26,12 @@ from qunfs.maintenance.upkeep.schedule import minute_or
 from qunfs.nfs.calls import query_call
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.operation import Credentials
+from qunfs.server.blocks.run_clock import Uptime
 
 log = logging.getLogger("qunfs.mount")
 
 MARKS: Final = "garbage"
+CLOCK: Final = "garbage-clock"
 _MARKS_MAX: Final = 200_000
 """Maximum number of files marked as garbage, which take about 20 MB during a run.  Others wait for a later run."""
 _BATCH_SIZE: Final = 64
@@ -36,15 +39,51 @@ _PAUSE_RATIO: Final = 4
 """Ratio of pause time to working time, which throttles a run."""
 
 
+class FolderClock:
+    """A clock that advances only while the folder is in use, and ignores changes of the date.
+
+    Without a saved time it starts at the date, by which earlier releases read the marks.
+    """
+
+    def __init__(self, folder: Path, uptime: Callable[[], int]) -> None:
+        self._path = folder / CLOCK
+        self._uptime = uptime
+        self._start_s = time.time()
+        self.is_saved = False
+        """Whether the folder has a saved time.  Without one, the age of its marks is unknown."""
+        with suppress(OSError):
+            if saved := re.fullmatch(rb"[0-9]{1,12}\n", self._path.read_bytes()):
+                self._start_s = int(saved[0])
+                self.is_saved = True
+
+    def now(self) -> float:
+        """Return the time in seconds.  This must be called about once a minute."""
+        return self._start_s + self._uptime() / 1e9
+
+    async def save(self) -> None:
+        """Store the time.  Raises OSError."""
+        await trio.to_thread.run_sync(keys.replace, self._path, f"{int(self.now())}\n")
+        self.is_saved = True
+
+    async def tick(self) -> None:
+        """Keep the clock going, and save it if there are marks.  An idle folder's disk is left alone."""
+        self.now()
+        with suppress(OSError):  # A restart then sets the clock back, which only keeps files for longer.
+            if self.is_saved and self._path.with_name(MARKS).stat().st_size:
+                await self.save()
+
+
 async def keep_clean(core: QuClient, folder: Path) -> None:
     """Run :func:`collect` every ``gc_every`` until cancelled.  Log failures and continue."""
     failed = 0.0
+    clock = FolderClock(folder, Uptime())
     while True:
+        await clock.tick()
         times, shown = core.cluster.times, await trio.Path(folder).resolve()
         try:
             # The clock may have been set back.
             is_due = abs(time.time() - max(failed, _last_run_end(folder))) >= times.gc_every_s
-            if is_due and (deleted := await collect(core, folder, times.gc_grace_s)):
+            if is_due and (deleted := await collect(core, folder, clock, times.gc_grace_s)):
                 log.info("%s: deleted the contents of %d files that others have removed", shown, deleted)
         except* (QunfsError, OSError) as errors:
             failed = time.time()
@@ -62,13 +101,16 @@ def _last_run_end(folder: Path) -> float:
         return (folder / store_ownership.NAME).stat().st_mtime
 
 
-async def collect(core: QuClient, folder: Path, grace_s: float) -> int:
+async def collect(core: QuClient, folder: Path, clock: FolderClock, grace_s: float) -> int:
     """Mark and delete garbage, and return the number of files deleted.  May raise OSError or QunfsError.
 
     The contents of a file that the replicas never had are kept, because they are all that is left if the file's
     creation was lost.
     """
-    old, new = await trio.to_thread.run_sync(_read_marks, folder), dict[int, int]()
+    old: dict[int, int] = {}
+    if clock.is_saved:
+        old = await trio.to_thread.run_sync(_read_marks, folder)
+    new: dict[int, int] = {}
     who, deleted = Credentials(os.getuid(), os.getgid()), 0
     for last_byte in range(256):
         files = await trio.to_thread.run_sync(_files_in, folder / "data" / f"{last_byte:02x}")
@@ -78,14 +120,16 @@ async def collect(core: QuClient, folder: Path, grace_s: float) -> int:
             for (obj, path), reply in zip(batch, answers, strict=True):
                 if reply is None or reply.result is not True:
                     continue
-                if time.time() - old.get(obj, math.inf) > grace_s:
+                if clock.now() - old.get(obj, math.inf) > grace_s:
                     await trio.Path(path).unlink(missing_ok=True)
                     deleted += 1
                 elif obj in old or len(new) < _MARKS_MAX:
-                    now = math.ceil(time.time())
-                    new[obj] = min(now, old.get(obj, now))  # A clock that was ahead may have dated the mark.
+                    now = math.ceil(clock.now())
+                    new[obj] = min(now, old.get(obj, now))  # An earlier release may have dated the mark.
             await trio.sleep(min(1.0, _PAUSE_RATIO * (trio.current_time() - began)))
     await trio.to_thread.run_sync(_write_marks, folder, new)
+    if new:  # If this came first, a crash could leave it beside marks of another clock.
+        await clock.save()
     return deleted
 
 

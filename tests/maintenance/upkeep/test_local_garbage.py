@@ -1,7 +1,9 @@
 """The local contents of files that another client has removed."""
 
 import os
+import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -9,6 +11,7 @@ from qunfs.client.vfs.store_ownership import open_folder
 from qunfs.cluster.times import parse_times
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.upkeep import local_garbage
+from qunfs.maintenance.upkeep.local_garbage import CLOCK, MARKS, FolderClock
 from qunfs.objects.ids import ROOT
 from tests.support.clusters import running
 from tests.support.content_files import content_file
@@ -21,7 +24,18 @@ pytestmark = pytest.mark.full
 def test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file(
     house: UpkeepCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    store, now = open_folder(house.cluster, tmp_path), local_garbage.time.time
+    store = open_folder(house.cluster, tmp_path)
+
+    async def mount(user: User, days_off: int, for_s: int) -> int:
+        """Collect at the start of a mount whose date is off, and return the number of files deleted."""
+        monkeypatch.setattr(local_garbage, "time", SimpleNamespace(time=lambda: time.time() + days_off * 86400))
+        uptime_s = 0
+        clock = FolderClock(tmp_path, lambda: uptime_s * 10**9)
+        await clock.tick()
+        deleted = await local_garbage.collect(user.survey.core, tmp_path, clock, 100)
+        uptime_s = for_s
+        await clock.tick()
+        return deleted
 
     async def story(user: User) -> None:
         ids = {name: await user.create(name) for name in (b"kept", b"removed")}
@@ -29,10 +43,12 @@ def test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file(
         for obj in ids.values():
             os.close(store.create(obj))
         await user.service.remove(SUPERUSER, ROOT, b"removed")
-        (tmp_path / local_garbage.MARKS).write_bytes(b"\xff damaged\n")
-        for later_s, deleted in ((10**7, 0), (0, 0), (50, 0), (110, 1), (999, 0)):
-            monkeypatch.setattr(local_garbage.time, "time", lambda later_s=later_s: now() + later_s)
-            assert await local_garbage.collect(user.survey.core, tmp_path, 100) == deleted
+        (tmp_path / MARKS).write_bytes(b"\xff damaged\n%016x 1700000000\n" % ids[b"removed"])
+        (tmp_path / CLOCK).write_bytes(b"\xff damaged\n")
+        assert await mount(user, 365, 0) == 0, "a mark without a clock has no age"
+        (tmp_path / CLOCK).write_bytes(b"1700000000\n")  # The mark is now in the future.
+        for days_off, for_s, deleted in ((-365, 50, 0), (31, 40, 0), (365, 20, 0), (-365, 999, 1), (0, 0, 0)):
+            assert await mount(user, days_off, for_s) == deleted
         assert [name for name, obj in ids.items() if content_file(tmp_path, obj).exists()] == [
             b"kept",
             b"never created",

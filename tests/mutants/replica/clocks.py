@@ -146,6 +146,17 @@ def future_marks_keep_local_garbage() -> None:
 
 
 @mutant(
+    "local garbage ages only while its folder is in use",
+    "docs/internals/blocks.md, run time",
+    "tests/maintenance/upkeep/test_local_garbage.py::test_they_go_after_the_grace_unless_the_cluster_has_never_had_the_file",
+    quick=False,
+)
+def local_garbage_ages_by_the_date() -> None:
+    """A wrong date ends the grace period."""
+    replace(local_garbage.FolderClock.now, lambda _: local_garbage.time.time())
+
+
+@mutant(
     "a refused date names the clock",
     WHERE,
     f"{SCRUBS}whose_pins_are_refused_for_their_date_names_the_clock",
