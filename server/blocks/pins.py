@@ -36,7 +36,7 @@ CREATE TABLE IF NOT EXISTS clock AS SELECT 0 AS run_ns;
 COMMIT;
 """
 _EXTEND: Final = """INSERT INTO pins VALUES (?1, ?2, ?3) ON CONFLICT (name)
-    DO UPDATE SET until = ?3, since = iif(until < ?4, ?2, since) WHERE until < ?3"""
+    DO UPDATE SET until = max(until, ?3), since = iif(until < ?4, ?2, min(since, ?2)) WHERE until < ?3 OR since > ?2"""
 _CARRY: Final = """INSERT INTO pins VALUES (?1, ?2, ?3) ON CONFLICT (name)
     DO UPDATE SET since = min(since, ?2), until = max(until, ?3)"""
 _ENTER: Final = """INSERT INTO catalog
@@ -80,7 +80,11 @@ class Pins:
         return row[0] if row else 0
 
     def extend(self, names: Iterable[bytes], date_ns: int, now_ns: int, until_ns: int) -> None:
-        """Pin blocks until at least ``until_ns``."""
+        """Pin blocks until at least ``until_ns``.
+
+        A start that is after ``date_ns`` is from a wrong date.  It is moved back, or a drop of later snapshots would
+        end a pin that this one needs.
+        """
         with self._transaction():
             self._db.executemany(_EXTEND, [(name, date_ns, until_ns, now_ns) for name in sorted(names)])
 

@@ -5,7 +5,7 @@ from qunfs.maintenance.snapshots.catalog import Catalog
 from qunfs.maintenance.snapshots.pinning import SnapshotPinner
 from qunfs.maintenance.upkeep.garbage_collection import _Sweep
 from qunfs.maintenance.upkeep.job_clock import JobClock
-from qunfs.server.blocks import run_clock
+from qunfs.server.blocks import pins, run_clock
 from qunfs.server.blocks.index import Index
 from qunfs.server.blocks.run_clock import RunClock
 from qunfs.server.blocks.store import BlockStore
@@ -62,6 +62,16 @@ def crashes_revive_snapshots() -> None:
 def converted_times_overflow() -> None:
     """An admin client crashes the server."""
     replace(run_clock._shifted, lambda time_ns, by_ns: time_ns and time_ns + by_ns)
+
+
+@mutant(
+    "a pin's start is moved back from the future",
+    WHERE,
+    f"{CLOCK}a_drop_spares_an_earlier_snapshot_that_shares_pins_from_a_wrong_date",
+)
+def pins_keep_a_future_start() -> None:
+    """A drop of later snapshots takes the blocks of an earlier one."""
+    pins._EXTEND = pins._EXTEND.replace("min(since, ?2)", "since")
 
 
 @mutant("a job notices a new date", WHERE, f"{DATES}a_date_that_changes_during_a_snapshot_fails_it")

@@ -30,7 +30,7 @@ def pins_keep_nothing() -> None:
 @mutant("1: a date only grows", SERVER, f"{PINS}a_pin_keeps_a_block_and_no_request_shortens_it")
 def pins_can_be_shortened() -> None:
     """An admin client pins a block until yesterday."""
-    pins._EXTEND = pins._EXTEND.replace("WHERE until < ?3", "")
+    pins._EXTEND = pins._EXTEND.replace("WHERE until < ?3 OR since > ?2", "").replace("max(until, ?3)", "?3")
 
 
 @mutant("1: keep_max", SERVER, f"{PINS}dates_beyond_keep_max_are_refused")
@@ -90,7 +90,7 @@ def drops_are_repeated() -> None:
 @mutant("7: old pins stay", SERVER, f"{PINS}a_drop_ends_what_is_young_once")
 def extended_pins_are_young() -> None:
     """A drop ends the pins of older snapshots."""
-    pins._EXTEND = pins._EXTEND.replace("iif(until < ?4, ?2, since)", "?2")
+    pins._EXTEND = pins._EXTEND.replace("iif(until < ?4, ?2, min(since, ?2))", "?2")
 
 
 @mutant("7: no row across a drop", SERVER, f"{PINS}a_snapshot_that_a_drop_has_cut_into_is_not_entered")

@@ -95,6 +95,19 @@ def test_what_is_pinned_or_carried_under_a_wrong_date_lasts_as_long_as_asked(mac
     assert not machine.store.is_pinned(machine.garbage)
 
 
+@pytest.mark.parametrize("days", [1, 9])
+def test_a_drop_spares_an_earlier_snapshot_that_shares_pins_from_a_wrong_date(machine: Machine, days: int) -> None:
+    machine.date += 365 * DAY
+    machine.store.pin([machine.garbage], machine.date + 8 * DAY, 1)
+    machine.date -= 365 * DAY
+    machine.take(machine.garbage, days * DAY)
+    machine.store.drop(machine.date + SECOND, 1)
+    machine.run(DAY // 2)
+    assert not machine.store.delete(machine.names, NEVER)
+    machine.run(7 * DAY)
+    assert machine.store.is_pinned(machine.garbage)
+
+
 @pytest.mark.parametrize("without", ["", "index.db"])
 def test_a_crash_sets_the_clock_back_by_less_than_a_minute(machine: Machine, without: str) -> None:
     machine.run(DAY)
