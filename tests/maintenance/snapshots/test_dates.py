@@ -1,6 +1,7 @@
 """Snapshots beside servers that were down, and dates that are wrong or change."""
 
 import time
+from contextlib import suppress
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -88,6 +89,42 @@ async def test_scrubs_renew_the_time_left_whatever_a_liar_says(stores, head, day
     assert await days_left(stores) == [15]
     assert days_pinned(stores, 0, head) >= 15
     assert max(days_pinned(stores, server, head) for server in stores.all) == 16, "the margin is added once"
+
+
+@pytest.mark.parametrize("days", [0, 400, -400])
+@pytest.mark.parametrize("liar_days", [4000, -4000])
+async def test_an_intruder_and_a_liar_neither_end_a_snapshot_early_nor_keep_it(stores, head, days, liar_days):
+    """The liar's date is false too.  The intruder sends every extreme date, and scrubs copy what the servers tell."""
+    run_without(stores, 19)
+    stores.wrong_ns = [days * DAY_NS] * 6
+    stores.wrong_ns[LIAR] = liar_days * DAY_NS
+    stores.lies[LIAR] = listing_only(lambda: [CatalogRow(head, 1, False, 1, NEVER if liar_days < 0 else 1)])
+    blocks = stores.forger().blocks
+
+    async def attack() -> int:
+        deleted = 0
+        for server in range(LIAR):
+            names = [one.name for one in await blocks.listing(server)]
+            now_ns = (await blocks.usage(server)).now_ns
+            for time_ns in (0, 1, now_ns - DAY_NS, now_ns, NEVER):
+                with suppress(PermissionError):
+                    await blocks.pin(server, names, time_ns)
+                with suppress(PermissionError):
+                    await blocks.enter(server, head, time_ns)
+                await blocks.condemn(server, names, time_ns)
+                deleted += sum(await blocks.delete(server, names, NEVER))
+            stores.restart(server)
+        return deleted
+
+    await scrub(stores)  # Blocks that the snapshot needs are pinned from here on.
+    assert not await attack()
+    assert await scrub(stores) == {LIAR}
+    assert await days_left(stores) == [1]
+    run_without(stores, 3)
+    await scrub(stores)
+    assert await days_left(stores) == []
+    assert await attack()
+    assert not any([await blocks.listing(server) for server in range(LIAR)])
 
 
 async def test_a_scrub_pins_nothing_at_a_server_with_another_date(stores, head):
