@@ -17,7 +17,8 @@ def mark_if_emptied(cluster: Cluster, server: int, store: VersionStore) -> None:
     A resize's new servers are exempt, because the resize copies again whatever they lose.
     """
     if is_unused(store) and not cluster.is_new_set and _has_had_data(cluster, server):
-        namespace_loss.set_mark(store, cluster.version)
+        # An order that was written by hand, for a salvage, can be ahead of the version.
+        namespace_loss.set_mark(store, max(cluster.version, cluster.loss_accepted_in))
         store.commit()
 
 

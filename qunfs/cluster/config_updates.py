@@ -120,7 +120,7 @@ def accept_loss(directory: Path | str) -> Cluster:
     """Accept that all replicas have lost their data under an earlier cluster.toml, and return the changed cluster."""
     with _changing(directory) as cluster:
         version = next_version(cluster, cluster, *fork_check.others(cluster).values()).version
-        return commit(cluster, loss_accepted_in=version)
+        return commit(cluster, loss_accepted_in=max(version, cluster.loss_accepted_in + 1))
 
 
 def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:

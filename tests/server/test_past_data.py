@@ -3,7 +3,7 @@
 import pytest
 
 from qunfs import cluster
-from qunfs.cluster import Cluster, resizing
+from qunfs.cluster import Cluster, config_updates, resizing
 from qunfs.protocol.model.history import ZERO
 from qunfs.protocol.replica import namespace_loss
 from qunfs.protocol.store.interface import MemoryRows
@@ -48,6 +48,16 @@ def test_the_blocks_of_any_release_are_a_trace(made, segment) -> None:
     assert mark_at_start(made, empty()) == 0
     (made.blocks_directory(0) / segment).touch()
     assert mark_at_start(made, empty()) == made.version
+
+
+def test_an_order_that_was_written_by_hand_accepts_no_later_loss(made) -> None:
+    file = made.directory / cluster.FILE_NAME
+    file.write_text(f"loss_accepted_in = {made.version + 1}\n{file.read_text()}")
+    edited = cluster.load(made.directory)
+    assert past_data.leave_trace(edited, 0, used())
+    mark = mark_at_start(edited, empty())
+    assert namespace_loss.is_pending(mark, edited.loss_accepted_in)
+    assert not namespace_loss.is_pending(mark, config_updates.accept_loss(made.directory).loss_accepted_in)
 
 
 def test_a_new_server_of_a_resize_is_not_marked(made) -> None:
