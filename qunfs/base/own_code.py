@@ -19,7 +19,7 @@ def python_command(*words: str) -> list[str]:
 def module_words(command: Sequence[str]) -> list[str]:
     """Return the module and the arguments of a :func:`python_command`, or [] for another command line."""
     match command:
-        case [_, "-P", "-m", *words] | [_, "-m", *words]:  # A server of the previous release runs without -P.
+        case [_, "-P", "-m", *words] | [_, "-m", *words]:  # A replica gets PYTHONSAFEPATH in place of -P.
             return words
     return []
 

@@ -252,10 +252,13 @@ def start(cluster: "Cluster", server: int, arguments: Sequence[str] = (), module
     """
     log = server_log(cluster, server)
     command = python_command(*module.split(), str(cluster.directory), "--server", str(server), *arguments)
+    # To go back, the previous release must recognize its replicas, and it expects -m as their first word.
+    command.remove("-P")
+    variables = {"PYTHONSAFEPATH": "1", SERVER_SET: str(cluster.server_set)}
     with _writing(cluster):
         output = open_log(log)
     with output:
-        pid = detached(command, output, variables={SERVER_SET: str(cluster.server_set)})
+        pid = detached(command, output, variables=variables)
     _claim_pid_file(cluster, server, pid)
     return pid
 
