@@ -3,12 +3,16 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from typing import BinaryIO
+
+import trio
 
 from qunfs.admin.dump_protection import BlockProtector
 from qunfs.admin.dump_registers import read_registers
 from qunfs.client.driver.client import QuClient
 from qunfs.maintenance.dump.copy import NamespaceCopy
+from qunfs.maintenance.dump.replacing import is_of_another_file_system
 from qunfs.maintenance.dump.taking import Dump
 from qunfs.maintenance.dump.writing import DumpStats
 from qunfs.maintenance.scan.namespace_loss import require_no_loss
@@ -24,6 +28,10 @@ class LiveDump:
     wait: float
     still_s: float
     show: Callable[[str], None]
+    replaces: Path
+    """The file that the dump will replace, if it exists."""
+    confirm_replacing: Callable[[], None]
+    """Called in a thread if that file is the dump of another file system.  It raises an error to keep the file."""
     omissions: list[str] = field(default_factory=list)
     """What the dump lacks, and why."""
     warnings: list[str] = field(default_factory=list)
@@ -33,6 +41,8 @@ class LiveDump:
         """Write the dump.  Raises OSError, and LocalError if the tree cannot be read or the replicas have lost it."""
         cluster = core.cluster
         await require_no_loss(core)
+        if not cluster.loss_accepted_in and await is_of_another_file_system(core, self.replaces):
+            await trio.to_thread.run_sync(self.confirm_replacing, abandon_on_cancel=True)
         if cluster.protocol < WHOLE_DUMPS and await may_have_own_objects(core, cluster.quorums):
             self.omissions.append("the objects of your own types are left out until: qunfs upgrade DIR --finish")
         protect = partial(self.protector.take_snapshot, core)

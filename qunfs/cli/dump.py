@@ -6,6 +6,7 @@ import stat
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, BinaryIO, Final
 
@@ -13,6 +14,7 @@ import typer
 
 from qunfs.base.paths import creating, replacing, sync_directory
 from qunfs.base.quantities import parse_period
+from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import ClientName, ClusterDirectory, Wait, duration_option
 from qunfs.cli.output import say
 from qunfs.cli.progress import finished, working
@@ -52,12 +54,14 @@ def dump(
         list[Path] | None,
         typer.Option(parser=Path, metavar="PATH", help="With --salvage: a copy of one more server's data; repeatable."),
     ] = None,
+    yes: Yes = False,
 ) -> None:
     """Write all metadata to a file, for qunfs load.
 
     The dump has names, attributes, links, extended attributes and the location of each file's contents, but not the
     contents themselves.  It also has the Python API's registers and objects.  A snapshot keeps its replicated contents
-    at the block servers.  FILE appears only when it is complete.  Mounts can stay in use meanwhile.
+    at the block servers.  FILE appears only when it is complete.  If it is a dump of another file system, the command
+    asks first.  Mounts can stay in use meanwhile.
 
     \b
     Example:
@@ -88,7 +92,8 @@ def dump(
             superuser_of(cluster, client, changes=False).name if snapshot is None else snapshot_client(cluster, client)
         )
         protector = BlockProtector(cluster, name, wait, _keep_s(cluster, name, asked_s), on_progress)
-        live = LiveDump(protector, wait, still, on_progress)
+        replaced = Path(os.devnull if file == "-" else file)
+        live = LiveDump(protector, wait, still, on_progress, replaced, partial(_confirm_replacing, file, yes))
         with _output(file) as out:
             if snapshot is None:
                 written = finished(
@@ -104,6 +109,11 @@ def dump(
     is_unprotected = protector.failure and cluster.client(name).rights == "rw"
     if written.has_flaws or live.omissions or is_unprotected:
         raise typer.Exit(EXIT_UNSOUND)
+
+
+def _confirm_replacing(file: str, yes: bool) -> None:
+    loss = f"this replaces {file}, a dump of files that the replicas have never had, or have lost"
+    confirm(loss, "to keep that dump, give another FILE", yes)
 
 
 def _period_s(keep: str | None) -> float | None:

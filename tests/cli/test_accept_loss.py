@@ -43,6 +43,14 @@ def create(made: Cluster, name: str) -> None:
     trio.run(run)
 
 
+def remove(made: Cluster, name: str) -> None:
+    async def run() -> None:
+        async with open_client(made, None, REGISTRY) as core:
+            await MetadataService(core, made.n, secrets.randbits).remove(SUPERUSER, ROOT, name.encode())
+
+    trio.run(run)
+
+
 async def blocks_held(user: User) -> int:
     return (await user.blocks.usage(0)).blocks
 
@@ -109,3 +117,26 @@ def test_with_local_contents_a_dump_stays_and_each_loss_is_reported_until_the_di
     (tmp_path / "found").rename(made.data_directory(0))
     with up(made.directory, *ASYNC):
         assert not is_lost(made)
+
+
+def test_a_dump_stays_although_the_servers_have_no_trace_of_their_data(tmp_path) -> None:
+    made = cluster.create(tmp_path / "c", b=0)
+    site = SnapshotCluster(made)
+    dump = tmp_path / "names.dump"
+    shutil.copytree(made.server_directory(0), tmp_path / "keys")
+    with up(made.directory, *ASYNC):
+        create(made, "draft")
+        site.text("dump", dump)
+        remove(made, "draft")
+        create(made, "thesis")
+        site.text("dump", dump)  # No file is left of the first dump, but the file system is the same.
+    good = dump.read_bytes()
+    assert b'"thesis"' in good
+    shutil.rmtree(made.server_directory(0))
+    (tmp_path / "keys").rename(made.server_directory(0))
+    with up(made.directory, *ASYNC):
+        create(made, "new")
+        site.text("dump", dump, code=1)
+        assert dump.read_bytes() == good
+        site.text("dump", dump, "--yes")
+    assert b'"new"' in dump.read_bytes()

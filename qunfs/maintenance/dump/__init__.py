@@ -8,5 +8,6 @@ A dump holds metadata and the root hashes of files, but no file data. docs/refer
 * :mod:`reading` fills such a database by walking a subtree, for comparing and restoring snapshots.
 * :mod:`salvage` fills it from stopped replicas' stores, as :mod:`version_choice` decides.
 * :mod:`writing` turns the database into lines, which :mod:`lines` encodes and parses.
+* :mod:`replacing` checks the dump that a new one would replace.
 * :mod:`loading` has ``Load``, which recreates the objects.
 """
