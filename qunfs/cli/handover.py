@@ -18,7 +18,7 @@ def handover(
     """Give a contents folder to a cluster that has loaded a dump.
 
     Afterwards only that cluster can use the folder, and it will change and delete the files in it.  For a trial, use a
-    copy of the folder, which usually needs no handover.  Neither cluster has to be running.
+    copy of the folder, which needs no handover in DIR/clients/NAME/contents.  Neither cluster has to be running.
 
     With --give-up, status and mounts stop reporting that FOLDER is lost.  The cluster must be running, and the client
     one that may write.  Nothing is deleted: the folder's files keep their names until you remove or overwrite them.

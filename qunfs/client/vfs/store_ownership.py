@@ -1,8 +1,8 @@
 """Tie a contents folder to the one cluster that may use it, by recording the cluster's id in ``FOLDER/cluster.id``.
 
 A cluster that was loaded from a dump has the same object ids and store ids as the original cluster.  If the two shared
-a folder, each would delete and overwrite the other's file data.  A copy of the folder has its own data, so it is
-assigned to the first cluster that opens it.
+a folder, each would delete and overwrite the other's file data.  A copy of the folder has its own data, so a
+cluster may take one that was put into its own directory.  A copy elsewhere may be somebody's backup.
 """
 
 import contextlib
@@ -154,13 +154,11 @@ def _refusal_reason_without_id(cluster: Cluster, folder: Path) -> str | None:
 
 
 def _is_unused_copy(cluster: Cluster, folder: Path) -> bool:
-    """Return whether a folder is a never-mounted copy that is not at another cluster's default contents path."""
+    """Return whether a folder is a never-mounted copy at one of this cluster's default contents paths."""
     enclosing = _enclosing_cluster(folder)
-    return (
-        power_cuts.is_copy(folder)
-        and not folder.is_symlink()
-        and (enclosing is None or is_directory_of(cluster, enclosing))
-    )
+    if enclosing is None or not is_directory_of(cluster, enclosing):
+        return False
+    return power_cuts.is_copy(folder) and not folder.is_symlink()
 
 
 def _enclosing_cluster(folder: Path) -> Path | None:

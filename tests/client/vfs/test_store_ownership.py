@@ -73,12 +73,15 @@ def test_a_folder_serves_one_cluster_at_a_time(first: Cluster, second: Cluster, 
     assert (folder / "store").read_text() == store
 
 
-@pytest.mark.parametrize("in_place", [True, False], ids=["in the default place", "elsewhere"])
-def test_a_copy_goes_to_the_first_cluster_that_opens_it(
-    first: Cluster, second: Cluster, folder: Path, in_place: bool
-) -> None:
+def test_a_backup_is_not_taken_over_by_a_trial(first: Cluster, second: Cluster, folder: Path) -> None:
+    backup = shutil.copytree(folder, folder.with_name("backup"))
+    refuses(second, backup, "another cluster")
+    open_folder(first, backup).close()
+
+
+def test_a_copy_goes_to_the_cluster_in_whose_directory_it_is_put(first: Cluster, second: Cluster, folder: Path) -> None:
     (folder / "lock-clients.json").write_text('{"format": 1, "state": 1, "hosts": []}')
-    copy = shutil.copytree(folder, second.contents_directory("client-1") if in_place else folder.with_name("copy"))
+    copy = shutil.copytree(folder, second.contents_directory("client-1"))
     with closing(open_folder(second, copy)) as copied, closing(open_folder(first, folder)) as original:
         assert copied.identity == original.identity
     refuses(first, copy, "another cluster")
@@ -107,9 +110,10 @@ def test_a_copy_that_is_still_tied_to_its_cluster_is_refused(
             open_folder(second, path)
         assert store_ownership.is_own(first, path)
 
-    copy = shutil.copytree(folder, folder.with_name("copy"))
-    refused("by links", shutil.copytree(copy, folder.with_name("linked"), copy_function=os.link))
-    shutil.rmtree(folder.with_name("linked"))
+    copy = second.contents_directory("client-1")
+    backup = shutil.copytree(folder, folder.with_name("backup"))
+    refused("by links", shutil.copytree(backup, copy, copy_function=os.link))
+    shutil.rmtree(backup)
     with monkeypatch.context() as full:
         full.setattr(store_ownership, "assign", Mock(side_effect=OSError(errno.ENOSPC, "full")))
         refused("cannot be given", copy)
