@@ -28,7 +28,7 @@ def confirm(loss: str, safe_way: str, yes: bool) -> None:
     if yes:
         return
     if not (sys.stdin.isatty() and sys.stderr.isatty()):
-        raise NotConfirmed(f"{loss}, and there is no terminal to ask on; to go ahead, add --yes; {safe_way}")
+        raise NotConfirmed(f"{loss}; {safe_way}; to go ahead anyway without a terminal, add --yes")
     # The first characters erase a progress line.
     print(f"\r\033[K{as_typed(loss)}; {as_typed(safe_way)}\nGo ahead? [y/N] ", end="", file=sys.stderr, flush=True)
     # A thread that waits in sys.stdin holds its lock, which would abort Python's exit after Ctrl-C.

@@ -176,8 +176,8 @@ def restore(
                 hint = await _older_snapshot_hint(catalog, found[: found.index(snapshot)], path)
                 raise LocalError(f"snapshot {snapshot} has no {path_text(path)}; {hint}")
             sibling = None
-            if to in (None, path) and not (is_directory(along[-1]) or how.yes or how.dry_run):
-                sibling = await changed_sibling(frozen, core, path, cluster.n)
+            if not (is_directory(along[-1]) or how.yes or how.dry_run):
+                sibling = await changed_sibling(frozen, core, path, path if to is None else to, cluster.n)
             approve = partial(_approve, how, snapshot, sibling)
             with SubtreeCopy(frozen, cluster.n, show) as old, SubtreeCopy(core, cluster.n, show) as live:
                 kind = ExactRestore if how.exact else Restore

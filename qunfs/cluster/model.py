@@ -430,11 +430,11 @@ class Cluster:
 
     def _require_original(self) -> None:
         """Raise IsCopy if the directory is a copy of one that still holds this cluster."""
-        origin.require_original(self._toml, self.identity)
+        origin.require_original(self._toml)
 
     def _claim_directory(self) -> None:
         """Record the directory as the original, unless it is a copy.  Raises IsCopy."""
-        origin.claim(self._toml, self.identity)
+        origin.claim(self._toml)
 
     @property
     def _toml(self) -> Path:

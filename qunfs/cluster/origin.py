@@ -1,9 +1,9 @@
 """Tell a copy of a cluster's directory from the original.
 
 A copy has the same addresses and keys, so its clients would use the original's servers, and its servers would answer
-the original's clients.  The file ``DIR/origin`` therefore records the directory's inode number and path.  A directory
-that differs from its record is a copy if the original can still be found, and has been moved or restored otherwise.
-Bundles have no record.
+the original's clients.  The file ``DIR/origin`` therefore records the directory's inode number and path, and a random
+id that its copies inherit.  A directory that differs from its record is a copy if the original can still be found, and
+has been moved or restored otherwise.  Bundles have no record.
 """
 
 import json
@@ -21,59 +21,53 @@ from qunfs.cluster import keys
 from qunfs.protocol.model.errors import LocalError
 
 ORIGIN: Final = "origin"
-_TOML_BYTES_MAX: Final = 16 << 20
 
 
 class IsCopy(LocalError):
     """A cluster's directory is a copy, and the original still exists."""
 
 
-class _Place(NamedTuple):
+class _Record(NamedTuple):
+    id: str
     path: str
     inode: int
 
 
-def claim(toml: Path, identity: bytes) -> None:
+def claim(toml: Path) -> None:
     """Record the directory of a cluster.toml as the original.  Raises IsCopy.  A write error is not fatal."""
-    require_original(toml, identity)
+    require_original(toml)
     _record(toml.parent)
 
 
-def require_original(toml: Path, identity: bytes) -> None:
-    """Raise IsCopy if a cluster.toml is in a copy of a directory that still holds the cluster ``identity``."""
+def require_original(toml: Path) -> None:
+    """Raise IsCopy if a cluster.toml is in a copy of a directory that still has one."""
     directory = toml.parent
     recorded = _recorded(directory)
-    present = _present(directory)
-    if recorded is None or present is None or recorded == present:
+    if recorded is None or _is_accurate(recorded, directory):
         return
     for other in chain([Path(recorded.path)], _directories_in_use()):
-        if _is_source(other, recorded, directory) and _names(other / toml.name, identity):
+        if _is_source(other, recorded, directory) and os.path.exists(other / toml.name):
             retire = shlex.join(["mv", str(other / toml.name), str(other / f"{toml.name}.retired")])
             raise IsCopy(
                 f"{directory} is a copy of {other}, and would act on the same servers; for a trial, load a dump into a "
                 f"new cluster; to use it in place of the original: qunfs down {shlex.quote(str(other))} && {retire}"
             )
     # If both differ, this may be a copy whose original has moved and is stopped, so the evidence must stay.
-    if recorded.path == present.path or recorded.inode == present.inode:
+    if _is_at_path(recorded, directory) or _has_inode(recorded, directory):
         _record(directory)
 
 
-def _is_source(other: Path, recorded: _Place, directory: Path) -> bool:
-    """Return whether ``other`` is the directory that was recorded, or has been restored in its place."""
-    with suppress(OSError):
-        if other.samefile(directory) or (theirs := _recorded(other)) is None:
-            return False
-        inode = other.stat().st_ino
-        return inode == recorded.inode or theirs == _Place(recorded.path, inode)
-    return False
-
-
-def _names(toml: Path, identity: bytes) -> bool:
-    """Return whether a cluster.toml, in UTF-8 or UTF-16, is that of the cluster ``identity``."""
-    try:
-        return identity.hex().encode() in read_small(toml, _TOML_BYTES_MAX).replace(b"\0", b"").lower()
-    except OSError:
+def _is_source(other: Path, recorded: _Record, directory: Path) -> bool:
+    """Return whether ``directory``, which has the record ``recorded``, must give way to ``other``."""
+    theirs = _recorded(other)
+    if theirs is None or not _are_related(theirs, recorded) or _are_same(other, directory):
         return False
+    # A renamed original does not give way to a copy that was merely put at its old path.
+    return _has_inode(theirs, other) or not _has_inode(recorded, directory)
+
+
+def _are_related(one: _Record, other: _Record) -> bool:
+    return one.id == other.id
 
 
 def _directories_in_use() -> Iterator[Path]:
@@ -85,24 +79,40 @@ def _directories_in_use() -> Iterator[Path]:
                 yield from (target.parent for target in targets if target.name == "run")
 
 
-def _present(directory: Path) -> _Place | None:
-    try:
-        return _Place(os.path.realpath(directory), directory.stat().st_ino)
-    except OSError:
-        return None
+def _is_accurate(record: _Record, directory: Path) -> bool:
+    return _is_at_path(record, directory) and _has_inode(record, directory)
 
 
-def _recorded(directory: Path) -> _Place | None:
+def _is_at_path(record: _Record, directory: Path) -> bool:
+    """Return whether the recorded path leads to a directory.  A bind mount must not replace that path by its own."""
+    return _are_same(Path(record.path), directory)
+
+
+def _are_same(one: Path, other: Path) -> bool:
+    with suppress(OSError):
+        return one.samefile(other)
+    return False
+
+
+def _has_inode(record: _Record, directory: Path) -> bool:
+    with suppress(OSError):
+        return directory.stat().st_ino == record.inode
+    return False
+
+
+def _recorded(directory: Path) -> _Record | None:
     """Return a directory's record, or None if it is missing or damaged."""
     with suppress(OSError, ValueError, RecursionError):
         match json.loads(read_small(directory / ORIGIN)):
-            case {"path": str(path), "inode": int(inode)} if "\0" not in path:
-                return _Place(path, inode)
+            case {"id": str(id_), "path": str(path), "inode": int(inode)} if "\0" not in path:
+                return _Record(id_, path, inode)
     return None
 
 
 def _record(directory: Path) -> None:
-    present = _present(directory)
-    if present is not None and present != _recorded(directory):
-        with suppress(OSError):  # In a container or under systemd, the directory may be read-only.
-            keys.replace(directory / ORIGIN, json.dumps(present._asdict()) + "\n", 0o644, writer=os.urandom(4).hex())
+    old = _recorded(directory)
+    if old is not None and _is_accurate(old, directory):
+        return
+    with suppress(OSError):  # In a container or under systemd, the directory may be read-only.
+        new = _Record(old.id if old else os.urandom(16).hex(), os.path.realpath(directory), directory.stat().st_ino)
+        keys.replace(directory / ORIGIN, json.dumps(new._asdict()) + "\n", 0o644, writer=os.urandom(4).hex())

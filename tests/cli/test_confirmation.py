@@ -43,7 +43,7 @@ def test_any_other_answer_declines(monkeypatch, answer):
 @pytest.mark.parametrize("on", [(), ("stdin",), ("stderr",)])
 def test_only_the_option_agrees_where_nobody_can_see_and_answer_the_question(monkeypatch, on):
     with typing(monkeypatch, b"y\n", on):
-        with pytest.raises(NotConfirmed, match=r"LOSS.*--yes.*SAFE"):
+        with pytest.raises(NotConfirmed, match=r"LOSS.*SAFE.*--yes"):
             confirm("LOSS", "SAFE", yes=False)
         confirm("LOSS", "SAFE", yes=True)
 

@@ -14,7 +14,7 @@ import trio
 
 import qunfs
 from qunfs.admin.servers import running_here, upkeep_pid
-from qunfs.cluster import bundling, create, load
+from qunfs.cluster import bundling, create, load, origin
 from qunfs.cluster.origin import ORIGIN, IsCopy
 from tests.support.clusters import ASYNC, up
 from tests.support.commands import here, run_here
@@ -60,6 +60,7 @@ def test_the_api_and_servers_refuse_a_copy(c: Path) -> None:
         "up {}",
         "status {}",
         "contents serve {}",
+        "upkeep {}",
         "client remove {} client-2 --yes",
         "server replace {} 0 --force --yes",
         "rebuild {} --server 0 --from-nothing --force --yes",
@@ -102,6 +103,29 @@ def test_a_restored_directory_becomes_the_original(c: Path) -> None:
     assert not works(broken)
 
 
+def test_an_older_copy_is_refused_while_the_original_runs_on_another_disk(
+    c: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    backup = copied(c, "backup")
+    moved = copied(c, "moved")
+    shutil.rmtree(c)
+    load(moved)._claim_directory()
+    monkeypatch.setattr(origin, "_directories_in_use", lambda: [moved])
+    assert not works(backup)
+    assert works(moved)
+
+
+def test_a_second_path_to_the_original_does_not_replace_the_recorded_one(
+    c: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (bound := c.with_name("bound")).symlink_to(c)
+    with monkeypatch.context() as patch:
+        patch.setattr(os.path, "realpath", os.path.abspath)  # A bind mount does not resolve either.
+        origin.claim(bound / "cluster.toml")
+    bound.unlink()
+    assert not works(copied(c))
+
+
 def test_the_remedy_puts_the_copy_in_place_of_the_original(c: Path) -> None:
     with pytest.raises(IsCopy) as refusal:
         load(copy := copied(c))._require_original()
@@ -112,11 +136,14 @@ def test_the_remedy_puts_the_copy_in_place_of_the_original(c: Path) -> None:
 
 def test_the_first_format_is_read(c: Path) -> None:
     copy = copied(c)
-    (copy / ORIGIN).write_text(f'{{"path": {json.dumps(str(c))}, "inode": {c.stat().st_ino}}}\n')
+    for one in (c, copy):
+        (one / ORIGIN).write_text(f'{{"id": "5a", "path": {json.dumps(str(c))}, "inode": {c.stat().st_ino}}}\n')
     assert not works(copy)
 
 
-@pytest.mark.parametrize("text", ["", "[]", '{"path": 1, "inode": 1}', '{"path": "\\u0000", "inode": 1}'])
+@pytest.mark.parametrize(
+    "text", ["", "[]", '{"id": "", "path": 1, "inode": 1}', '{"id": "", "path": "\\u0000", "inode": 1}']
+)
 def test_a_damaged_record_locks_nobody_out(c: Path, text: str) -> None:
     (c / ORIGIN).write_text(text)
     assert works(c)

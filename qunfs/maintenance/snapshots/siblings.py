@@ -13,14 +13,18 @@ from qunfs.protocol.model.operation import QueryUpdate
 _SEPARATORS: Final = (b"-", b".", b"_")
 
 
-async def changed_sibling(frozen: QueryUpdate, core: QueryUpdate, path: Path, n: int) -> Path | None:
-    """Return a file in the directory of ``path`` whose contents are not those of the snapshot, if that matters.
+async def changed_sibling(frozen: QueryUpdate, core: QueryUpdate, path: Path, target: Path, n: int) -> Path | None:
+    """Return a file beside ``target`` that differs from its namesake beside the snapshot's ``path``, if that matters.
 
     If a live file is replaced, any sibling may depend on it.  If the name only comes back, then only siblings count
     that exist and are named after it, or it after them, so that a lost document is restored without a question.
+    Nothing depends on a file that gets another name.
     """
-    parent, name = path[:-1], path[-1]
-    then = await _files_in(frozen, parent, n)
+    name = path[-1]
+    if target[-1:] != path[-1:]:
+        return None
+    parent = target[:-1]
+    then = await _files_in(frozen, path[:-1], n)
     now = await _files_in(core, parent, n)
     if name in now:
         siblings = then.keys() | now.keys()

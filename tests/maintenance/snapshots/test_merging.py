@@ -65,6 +65,18 @@ def test_a_script_is_not_asked_if_nothing_can_be_lost(small: SnapshotCluster) ->
     assert small.json("snapshot restore", "latest", "/", "--exact")["kept"]
 
 
+def test_a_log_is_not_put_beside_a_newer_database_in_another_directory(small: SnapshotCluster) -> None:
+    for name in (b"db", b"db-wal"):
+        small.do(User.write, name, b"old")
+    small.take()
+    small.do(User.write, b"db", b"new")
+    moved = small.do(lambda user: user.service.mkdir(SUPERUSER, ROOT, b"moved", sattr3())).obj
+    small.do(lambda user: user.service.mkdir(SUPERUSER, ROOT, b"empty", sattr3()))
+    small.do(lambda user: user.service.rename(SUPERUSER, ROOT, b"db", moved, b"db"))
+    assert "--yes" in small.text("snapshot restore", "latest", "/db-wal", "--to", "/moved/db-wal", code=1)
+    assert small.json("snapshot restore", "latest", "/db-wal", "--to", "/empty/db-wal")["made"] == 1
+
+
 def test_a_snapshot_that_is_not_crash_consistent_is_reported_and_asked_about(
     small: SnapshotCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

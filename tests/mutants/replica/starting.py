@@ -1,7 +1,7 @@
 """Servers that start where they must not: in a copy of the directory, or with groups that blocks ignore."""
 
 from qunfs.admin.server_groups import _has_run
-from qunfs.cluster.origin import _directories_in_use, _is_source, _names
+from qunfs.cluster.origin import _are_related, _directories_in_use, _is_source
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns
 
@@ -24,7 +24,7 @@ def a_copy_passes_for_the_original() -> None:
 )
 def any_cluster_passes_for_the_original() -> None:
     """A moved cluster is locked out by a new one at its old path."""
-    returns(_names, True)
+    returns(_are_related, True)
 
 
 @mutant(
