@@ -103,7 +103,7 @@ class SnapshotBenchmark:
             return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
     def _check(self, taker: subprocess.Popen[bytes]) -> None:
-        if taker.returncode:
+        if taker.returncode not in (0, 4):  # With 4 the snapshot is stored, but is not crash-consistent.
             last_lines = (self._system.scratch / "taker.log").read_text().splitlines()[-3:]
             raise LocalError(f"qunfs snapshot take ended with {taker.returncode}: {'; '.join(last_lines)}")
 
