@@ -71,15 +71,18 @@ def source_naming(contents: Path) -> str:
 def folder_named_at(mountpoint: Path) -> Path | None:
     """Return the local data directory in which a mount may leave unsent updates, or None.
 
-    Its process has the directory open.  If that was killed, the source in the mount table names the directory or the
-    cluster's, as they were called at the start.
+    Its process has the directory open.  If the process was killed or the directory deleted, as by a move to another
+    disk, the source in the mount table names the directory or the cluster's, as they were called at the start.
     """
     place = mounts.mountpoint_named(mountpoint)
     mount = place.mounted_here
     if mount is not None and not (mount.is_ours and mount.source.startswith((_SOURCE, "/"))):
         return None
     for daemon in mount_daemons.at(place):
-        return None if daemon.label.is_snapshot else daemon.folder
+        if daemon.label.is_snapshot:
+            return None
+        if daemon.folder is not None:
+            return daemon.folder
     if mount is None:
         return None
     if mount.source.startswith(_SOURCE):

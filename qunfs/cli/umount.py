@@ -36,6 +36,7 @@ def umount(
     from qunfs.host import mounts
     from qunfs.protocol.model.errors import LocalError
 
+    has_process = bool(mounts.daemons_of(mountpoint))
     with folder_of(mountpoint) as folder:
         with ProgressLine() as status:
             others = mounts.unmount(
@@ -48,5 +49,6 @@ def umount(
             say(f"the same mount stays at {plain(str(others[0]))}")
         if folder is None:
             return
-        if left := await_sent(folder, wait) if others else unmount_warning(folder):
+        left = await_sent(folder, wait) if others and has_process else unmount_warning(folder)
+        if left:
             raise LocalError(f"{mountpoint}: unmounted, but {left}")

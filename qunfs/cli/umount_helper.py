@@ -46,7 +46,7 @@ def helper(
             _detach(place.path, flags)
         if "-l" in flags:
             return
-        if not others:
+        if not (others and pids):
             _await_exit(pids, folder)
         elif folder is not None and (left := await_sent(folder, _EXIT_TIMEOUT_S)):
             say(f"{NAME}: {left}")

@@ -90,7 +90,8 @@ class Daemon:
 def with_pid(pid: int) -> Daemon | None:
     """Return a mount's process, or None if that is gone, another program, or hidden from this user."""
     links = {target: link for link, target in open_files(pid)}
-    folder = next((Path(target).parent for target in links if target.endswith("/store")), None)
+    # It holds both its contents folder and the file "store" in it.  The folder itself may have that name too.
+    folder = next((Path(target) for target in links if f"{target}/store" in links), None)
     is_serving = "/dev/fuse" in links
     label = None
     with suppress(OSError, ValueError, TypeError, LookupError, RecursionError):

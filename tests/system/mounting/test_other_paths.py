@@ -2,6 +2,7 @@
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -12,6 +13,7 @@ import pytest
 from typer.testing import CliRunner
 
 from qunfs.cli.program import program
+from qunfs.client.vfs.journal import JournalFile
 from qunfs.cluster import Cluster
 from qunfs.host import mounts, processes
 from qunfs.maintenance.snapshots.user_paths import mounted_directories
@@ -94,7 +96,8 @@ def test_commands_find_the_file_and_the_cluster(small: Cluster, tmp_path: Path) 
 
 
 def test_umount_reports_unsent_updates_by_any_path(small: Cluster, tmp_path: Path) -> None:
-    holder = WriteBackMount(small, "client-1", "writeback", lingers=True, contents=tmp_path / "contents")
+    contents = tmp_path / "store"  # A file in the folder has this name too.
+    holder = WriteBackMount(small, "client-1", "writeback", lingers=True, contents=contents)
     try:
         folder = holder.delegated()
         (tmp_path / "a").mkdir()
@@ -110,6 +113,28 @@ def test_umount_reports_unsent_updates_by_any_path(small: Cluster, tmp_path: Pat
         holder.process.wait(PATIENCE_S)
     finally:
         holder.kill()
+
+
+def test_umount_of_a_killed_mount_syncs_its_journal_beside_a_bind_mount(small: Cluster, tmp_path: Path) -> None:
+    holder = WriteBackMount(small, "client-3", "writeback", lingers=True, contents=tmp_path / "contents")
+    try:
+        (holder.delegated() / "unsent").mkdir()
+        bind(holder.path, tmp_path / "bind")
+        holder.kill(detach=False)
+        assert invoke("umount", holder.path, "--wait", 0).exit_code == 1
+        journal = JournalFile(holder.contents)
+        assert journal.backlog().entries
+        assert journal.is_sealed()
+    finally:
+        holder.kill()
+
+
+def test_umount_reports_a_folder_that_has_moved_to_another_disk(small: Cluster, tmp_path: Path) -> None:
+    m, _ = mount_and_move(small, tmp_path, "writeback")
+    shutil.copytree(tmp_path / "b/contents", tmp_path / "moved")
+    shutil.rmtree(tmp_path / "b/contents")
+    assert invoke("umount", m).exit_code == 1  # Nothing tells whether its journal is empty.
+    assert not mounts.mounted_below(tmp_path)
 
 
 def test_a_killed_mount_is_found_after_a_move(small: Cluster, tmp_path: Path) -> None:
