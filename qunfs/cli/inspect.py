@@ -3,6 +3,7 @@
 import json
 import os
 import re
+from itertools import dropwhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -70,6 +71,8 @@ def _in_mount(path: Path) -> tuple["Cluster", str | None, int, bytes]:
     from qunfs.host import mount_daemons
     from qunfs.protocol.model.errors import LocalError
 
+    if ".." in dropwhile("..".__eq__, path.parts):
+        raise LocalError(f'{path}: the name before ".." may be a symbolic link, so give the path without it')
     mount, place = mount_of(path, "without a mount: qunfs inspect DIR /PATH, or: qunfs inspect DIR ID")
     daemon = mount_daemons.serving(mount)
     remedy = "name the cluster: qunfs inspect DIR /PATH"

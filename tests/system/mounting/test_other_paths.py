@@ -17,6 +17,7 @@ from qunfs.client.vfs.journal import JournalFile
 from qunfs.cluster import Cluster
 from qunfs.host import mounts, processes
 from qunfs.maintenance.snapshots.user_paths import mounted_directories
+from qunfs.protocol.model.errors import LocalError
 from tests.support.clusters import mounted, running
 from tests.support.programs import PATIENCE_S, done, eventually, needs_fuse, stopped
 from tests.support.write_back_cluster import WriteBackMount
@@ -159,3 +160,9 @@ def test_umount_needs_neither_the_mount_nor_an_earlier_one_of_its_device(small: 
         with mounted(small.directory, m, "--client", "client-2"):  # The kernel gives out the lowest free number.
             assert mounts.daemons_of(m) not in ([], [first])
     assert not processes.wait_gone([first], PATIENCE_S)
+
+
+def test_inspect_does_not_guess_where_a_name_and_two_dots_lead(tmp_path):
+    error = invoke("inspect", tmp_path / "m/link/../f").exception
+    assert isinstance(error, LocalError)
+    assert '".."' in str(error)
