@@ -1,7 +1,7 @@
 """Read the registers of applications for a dump, and write them into the cluster that loads it."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import AsyncExitStack, suppress
 from itertools import islice
 from typing import Final
@@ -75,9 +75,8 @@ class RegisterLoader:
 
     async def load(self, lines: Iterable[RegisterLine]) -> None:
         """Write the registers that have no value yet.  Raises LocalError if too few servers answer."""
-        remaining = iter(lines)
         async with AsyncExitStack() as stack:
-            while some := list(islice(remaining, OPERATIONS_AT_ONCE)):
+            for some in self._batches(lines):
                 for variant in {one for line in some for one in self._variants_for(line)} - self._opened.keys():
                     opening = open_registers(self._cluster, variant, self._client)
                     self._opened[variant] = await stack.enter_async_context(opening)
@@ -91,6 +90,25 @@ class RegisterLoader:
             for variant, registers in self._opened.items():
                 if len(await registers.flush()) > variant.f:
                     raise LocalError(f"{_TOO_FEW}, and run this again")
+
+    def _batches(self, lines: Iterable[RegisterLine]) -> Iterator[list[RegisterLine]]:
+        """Yield the lines that may be written at once.
+
+        The old default's value must reach this cluster's default variant first.  The dump may have the same name in
+        that variant too, with an outdated value that an earlier resize or load has left there.
+        """
+        rivals: list[RegisterLine] = []
+
+        def others() -> Iterator[RegisterLine]:
+            for line in lines:
+                if line.variant == self._default and not line.is_default:
+                    rivals.append(line)
+                else:
+                    yield line
+
+        for remaining in (others(), iter(rivals)):
+            while some := list(islice(remaining, OPERATIONS_AT_ONCE)):
+                yield some
 
     def _variants_for(self, line: RegisterLine) -> list[Variant]:
         """Return the variants in which programs may look for a register, of those that fit this cluster.

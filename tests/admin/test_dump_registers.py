@@ -27,7 +27,7 @@ VALUES: dict[tuple[Variant | None, bytes], bytes] = {
     (self_timed_dissemination(0, 0, 5.0), b"greeting"): b"timed",
     **{(None, b"%d" % number): b"%d" % number for number in range(70)},
 }
-OF_SIX = {(u_masking(1), b"masked"): b"five servers"}
+OF_SIX = {(u_masking(1), b"masked"): b"five servers", (u_dissemination(0), b"9"): b"from before a resize"}
 
 
 def write(cluster: Cluster, values: dict) -> None:
