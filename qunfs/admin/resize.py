@@ -32,6 +32,7 @@ from qunfs.client.blocks.encryption import ContentsCipher
 from qunfs.client.driver.base import ClientNetworkDriver
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.register_copies import RegisterCopies
+from qunfs.client.driver.timeouts import move_on_if_stalled
 from qunfs.cluster import FILE_NAME, Cluster, keys, load, resizing
 from qunfs.cluster.credentials import superuser_of
 from qunfs.cluster.replication_setup import any_key
@@ -40,7 +41,7 @@ from qunfs.maintenance.mirror.change_feed import SILENT_MAX_S
 from qunfs.maintenance.mirror.copy_progress import CopyProgress
 from qunfs.maintenance.resize.blocks import BlockMover
 from qunfs.maintenance.resize.objects import ObjectMover
-from qunfs.maintenance.resize.registers import RegisterMover
+from qunfs.maintenance.resize.registers import RegisterMover, find_misfits
 from qunfs.maintenance.scan.namespace_loss import require_no_loss
 from qunfs.maintenance.snapshots.scrubbing import scrub_snapshots
 from qunfs.maintenance.upkeep.inventory import BlockInventory
@@ -51,7 +52,7 @@ from qunfs.maintenance.upkeep.server_group import CONNECT_S, BlockServerGroup, l
 from qunfs.objects import REGISTRY
 from qunfs.protocol.client.lease_exemptions import View
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.quorum import mask_of
+from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
 _SEALING: Final = "sealing"
 """Marker file written before the old servers are sealed (closed to clients).  Once it exists, they may be."""
@@ -66,6 +67,8 @@ _PASSES_MAX: Final = 12
 _FEW_CHANGES: Final = 200
 """Number of changes in a copy pass below which the old servers are closed to clients for the final pass."""
 _PATIENCE_S: Final = 10.0
+_LISTING_S: Final = 30.0
+"""Time allowed for a look at the registers before a resize begins."""
 _SEALED_PATIENCE_S: Final = 0.1
 _FOLLOWING_S: Final = 1.5
 """Time for clients to switch servers, before the final cluster.toml makes all local processes reload at once."""
@@ -225,7 +228,7 @@ class ResizeRun:
         if not is_final:
             self._require([f"fix old server {one}: it does not list its registers" for one in old.left_out()], True)
         if mover.losses() and not self.drop_registers:
-            raise LocalError(f"this would lose {'; '.join(mover.losses())}; to accept that, give --drop-registers")
+            raise LocalError(_would_lose(mover.losses()))
         for loss in mover.losses() if is_final else ():
             self._say(f"dropping {loss}")
 
@@ -402,6 +405,22 @@ async def _scrub(new: Cluster, client: str, source: BlockServerGroup, show: Call
             return await scrub_snapshots(
                 ReferenceScan(core, holders, seal, inventory, lambda *state: show(bar(*state)))
             )
+
+
+def require_registers_fit(cluster: Cluster, client: str | None, new: QuorumSystem) -> None:
+    """Raise LocalError if a resize that has not begun would leave too few servers for some registers."""
+
+    async def misfits() -> list[str]:
+        with move_on_if_stalled(_LISTING_S):
+            return await find_misfits(cluster, client, new)
+        return []  # The resize lists them again before the switch.
+
+    if new.n < cluster.n and (losses := trio.run(misfits)):
+        raise LocalError(f"nothing changed: {_would_lose(losses)}")
+
+
+def _would_lose(losses: Sequence[str]) -> str:
+    return f"this would lose {'; '.join(losses)}; to accept that, give --drop-registers"
 
 
 def _has_switched(cluster: Cluster) -> bool | None:

@@ -80,7 +80,7 @@ def resize(
     Exit codes: 0 done, 1 not done (one line says why), 2 wrong usage, 3 waiting for the steps that it printed,
     130 interrupted.
     """
-    from qunfs.admin.resize import ResizeRun, lock_resize
+    from qunfs.admin.resize import ResizeRun, lock_resize, require_registers_fit
     from qunfs.cli.progress import rarely
     from qunfs.cluster import fork_check, load, resizing
 
@@ -101,6 +101,8 @@ def resize(
     else:
         resizing.addresses_for(cluster, quorums, addresses)
         needed_bytes = _print_plan(cluster, quorums, _checked_status(cluster, client), client)
+        if not drop_registers:
+            require_registers_fit(cluster, client, quorums)
         has_other_disks = _has_other_disks(cluster)
         if (
             addresses is None

@@ -6,12 +6,13 @@ from contextlib import suppress
 from typing import Final
 
 from qunfs.base.formatting import counted
-from qunfs.client.driver.register_copies import RegisterCopies, StoredRegister
+from qunfs.client.driver.register_copies import RegisterCopies, StoredRegister, open_copies
 from qunfs.cluster import Cluster
 from qunfs.cluster.register_rights import OWN_PREFIXES
 from qunfs.cluster.signatures import ClientSignatures
 from qunfs.maintenance.upkeep import _missing_blocks
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.registers.records import key_of, new_record, time_of
 from qunfs.registers.variants import u_dissemination
 
@@ -27,12 +28,36 @@ def _stays_behind(one: StoredRegister) -> bool:
     return _OF_OLD_SERVERS.fullmatch(one.name) is not None
 
 
+def _misfit(one: StoredRegister, old_t: int, new_n: int) -> str:
+    """Return why the new servers are too few for an application's register, or an empty string.
+
+    One in the default variant always fits, because it goes to the new default.
+    """
+    if one.variant.n <= new_n or one.variant == u_dissemination(old_t) or one.name.startswith(OWN_PREFIXES):
+        return ""
+    return f"need {one.variant.n} servers ({one.variant.name} with f={one.variant.f})"
+
+
+def _described(lost: Counter[str]) -> list[str]:
+    return [f"{counted(count, 'register')} that {why}" for why, count in lost.items()]
+
+
+async def find_misfits(old: Cluster, client: str | None, new: QuorumSystem) -> list[str]:
+    """Describe the registers for which the new servers would be too few.  Waits while too few old ones answer."""
+    lost: Counter[str] = Counter()
+    async with open_copies(old, client) as copies:
+        while (page := await copies.next_page()) is not None:
+            lost.update(filter(None, [_misfit(one, old.t, new.n) for one in page]))
+    return _described(lost)
+
+
 class RegisterMover:
     """One pass over the old servers' registers.  ``new`` is the cluster with the new servers and all clients."""
 
     def __init__(self, old: Cluster, new: Cluster, is_final: bool) -> None:
         self._new = new
         self._is_final = is_final
+        self._old_t = old.t
         self._old_default = u_dissemination(old.t)
         self._new_default = u_dissemination(new.t)
         self._signers: dict[int, ClientSignatures | None] = {}
@@ -49,7 +74,7 @@ class RegisterMover:
 
     def losses(self) -> list[str]:
         """Describe the registers that were not copied."""
-        return [f"{counted(count, 'register')} that {why}" for why, count in self._lost.items()]
+        return _described(self._lost)
 
     def _rows_of(self, one: StoredRegister) -> list[tuple[bytes, bytes]]:
         """Return the (key, record) pairs that the new servers get for a register.
@@ -69,8 +94,8 @@ class RegisterMover:
                 rows.append((key, record))
         if one.variant.n <= self._new.n and not (changes_variant and is_own):
             rows.append((key_of(one.variant, one.name), one.record))
-        elif not (changes_variant or is_own):
-            self._lost[f"need {one.variant.n} servers ({one.variant.name} with f={one.variant.f})"] += 1
+        elif why := _misfit(one, self._old_t, self._new.n):
+            self._lost[why] += 1
         return rows
 
     def _signed_anew(self, one: StoredRegister, key: bytes) -> bytes | None:

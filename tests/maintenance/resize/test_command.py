@@ -242,7 +242,8 @@ def test_users_objects_and_registers_move(tmp_path):
                 await registers.write("wide", b"needs four servers")
             refusal = await trio.to_thread.run_sync(lambda: said("resize", made.directory, "-t", 0, code=1))
             assert "--drop-registers" in refusal
-            await trio.to_thread.run_sync(done, "resize", made.directory, "--drop-registers")
+            assert cluster.load(made.directory).resize is None
+            await trio.to_thread.run_sync(done, "resize", made.directory, "-t", 0, "--drop-registers")
             async with api.open_registers(cluster.load(made.directory)) as registers:
                 assert await registers.read("mine") == b"value"
             await client.call(append, "books", "second")
