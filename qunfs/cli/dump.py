@@ -60,8 +60,8 @@ def dump(
 
     The dump has names, attributes, links, extended attributes and the location of each file's contents, but not the
     contents themselves.  It also has the Python API's registers and objects.  A snapshot keeps its replicated contents
-    at the block servers.  FILE appears only when it is complete.  If it is a dump of another file system, the command
-    asks first.  Mounts can stay in use meanwhile.
+    at the block servers.  FILE appears only when it is complete.  If it is a dump of another file system, or a better
+    one, the command asks first.  Mounts can stay in use meanwhile.
 
     \b
     Example:
@@ -79,12 +79,13 @@ def dump(
     from qunfs.cli import dump_reports, snapshot_operations
     from qunfs.cluster import load
     from qunfs.cluster.credentials import superuser_of
+    from qunfs.maintenance.dump.replacing import lacks_api_data_of
     from qunfs.protocol.client.lease_exemptions import View
 
     if (salvage and (snapshot is not None or keep is not None)) or (data and not salvage):
         raise typer.BadParameter("--data needs --salvage, and --salvage excludes --snapshot and --keep")
     if salvage:
-        raise typer.Exit(_salvage(directory, file, data or []))
+        raise typer.Exit(_salvage(directory, file, data or [], yes))
     asked_s = _period_s(keep)
     with working(EXIT_FAILED) as on_progress:
         cluster = load(directory)
@@ -92,8 +93,8 @@ def dump(
             superuser_of(cluster, client, changes=False).name if snapshot is None else snapshot_client(cluster, client)
         )
         protector = BlockProtector(cluster, name, wait, _keep_s(cluster, name, asked_s), on_progress)
-        replaced = Path(os.devnull if file == "-" else file)
-        live = LiveDump(protector, wait, still, on_progress, replaced, partial(_confirm_replacing, file, yes))
+        confirm_foreign = partial(_confirm_replacing, file, "files that the replicas have never had, or have lost", yes)
+        live = LiveDump(protector, wait, still, on_progress, _replaced(file), confirm_foreign)
         with _output(file) as out:
             if snapshot is None:
                 written = finished(
@@ -101,6 +102,8 @@ def dump(
                 )
             else:
                 written = snapshot_operations.dump(cluster, name, wait, snapshot, protector, out, on_progress)
+            if not cluster.loss_accepted_in and lacks_api_data_of(written, _replaced(file)):
+                _confirm_replacing(file, "registers or objects that the new dump lacks", yes)
     dump_reports.tell_written(written, snapshot is not None)
     for line in (*live.omissions, *live.warnings):
         say(line)
@@ -111,9 +114,12 @@ def dump(
         raise typer.Exit(EXIT_UNSOUND)
 
 
-def _confirm_replacing(file: str, yes: bool) -> None:
-    loss = f"this replaces {file}, a dump of files that the replicas have never had, or have lost"
-    confirm(loss, "to keep that dump, give another FILE", yes)
+def _replaced(file: str) -> Path:
+    return Path(os.devnull if file == "-" else file)
+
+
+def _confirm_replacing(file: str, contents: str, yes: bool) -> None:
+    confirm(f"this replaces {file}, a dump of {contents}", "to keep that dump, give another FILE", yes)
 
 
 def _period_s(keep: str | None) -> float | None:
@@ -136,12 +142,13 @@ def _keep_s(cluster: "Cluster", client: str, asked_s: float | None) -> float:
     return asked_s
 
 
-def _salvage(directory: Path, file: str, copies: list[Path]) -> int:
+def _salvage(directory: Path, file: str, copies: list[Path], yes: bool) -> int:
     import sqlite3
 
     from qunfs.admin.salvage import salvage
     from qunfs.cli import dump_reports
     from qunfs.cluster import load
+    from qunfs.maintenance.dump.replacing import is_better_than_salvaged, lacks_api_data_of
 
     with working(EXIT_FAILED) as on_progress, ExitStack() as stack:
         stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, signal.default_int_handler))
@@ -150,6 +157,8 @@ def _salvage(directory: Path, file: str, copies: list[Path]) -> int:
             written, report = salvage(cluster, copies, stack.enter_context(_output(file)), on_progress)
         except sqlite3.OperationalError as error:  # Its own message would seem to blame a server's disk.
             raise LocalError(f"a temporary file failed ({error}): free space, or set TMPDIR") from error
+        if is_better_than_salvaged(_replaced(file), written) or lacks_api_data_of(written, _replaced(file)):
+            _confirm_replacing(file, "what these disks may have lost", yes)
     for line in report:
         say(line)
     dump_reports.tell_written(written, True, "")

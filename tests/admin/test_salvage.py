@@ -83,7 +83,7 @@ class Ruin:
     def salvage(self, *options: object, code: int = 0) -> list[bytes]:
         """Return the lines of the tree, after checking that the dump loads and that no input has changed."""
         before = files_in(self.cluster.directory)
-        ended, self.output = here("dump", self.cluster.directory, self.file, "--salvage", *options)
+        ended, self.output = here("dump", self.cluster.directory, self.file, "--salvage", "--yes", *options)
         assert ended == code, self.output
         assert files_in(self.cluster.directory) == before
         if code not in (0, 4):
