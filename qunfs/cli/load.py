@@ -2,6 +2,8 @@
 
 import shlex
 import sys
+from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -40,6 +42,8 @@ def load(
     Exit codes: 0 loaded; 4 loaded, except for some registers or objects of your own types; 1 failed (one line says
     why), 2 wrong usage, 130 interrupted.
     """
+    import trio
+
     from qunfs.admin.contents import _post_missing
     from qunfs.admin.dump_registers import RegisterLoader
     from qunfs.admin.session import run_as
@@ -61,10 +65,13 @@ def load(
 
             async def work(core: "QuClient", _: "MetadataService") -> Load:
                 loading = Load(core, cluster.n, on_progress, of, cluster.key_fingerprint, cluster.protocol)
-                await loading.run(source, lambda: _post_missing(cluster, name), registers.load)
+                allow = partial(trio.to_thread.run_sync, _allow_objects, directory, True)
+                await loading.run(source, lambda: _post_missing(cluster, name), registers.load, allow)
                 return loading
 
             end = finished(run_as(cluster, name, wait, on_progress, work))
+        if end.own_objects:
+            _allow_objects(directory, False)
     dump_reports.tell_counts(end.directories, end.files, end.names, end.own_objects, registers.loaded)
     if end.replicated:
         where = shlex.quote(str(directory))
@@ -84,3 +91,16 @@ def load(
         say(f"not loaded, since {reason}: {dump_reports.registers_text(names)}")
     if end.kept_objects or registers.left_out:
         raise typer.Exit(EXIT_INCOMPLETE)
+
+
+def _allow_objects(directory: Path, is_allowed: bool) -> None:
+    """Give or withdraw the order without which replicas load no user-defined objects."""
+    from qunfs.admin.membership_changes import reload_replicas
+    from qunfs.cli.config_changes import tell_others
+    from qunfs.cluster.config_updates import allow_loading_objects
+
+    changed = allow_loading_objects(directory, is_allowed)
+    running = reload_replicas(changed, 0.0, lambda _: None)
+    if len(running) < changed.n:
+        say(f"cluster.toml {'now' if is_allowed else 'no longer'} allows objects of your own types to be loaded")
+        tell_others(changed, running)

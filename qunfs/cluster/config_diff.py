@@ -85,6 +85,8 @@ def _compare(owner: str, old: _Table, new: _Table, brief: bool) -> Iterator[str]
             yield f"confines {owner} to volume {now}" if now else f"lets {owner} out of its volume, to reach all files"
         elif key == "loss_accepted_in":
             yield "gives up the files that all replicas have lost" if now else "no longer accepts the replicas' loss"
+        elif key == "loads_objects":
+            yield "lets admin clients give unused objects any state" if now else "ends the loading of objects"
         elif key == "replacement":
             yield f"replaces {owner}, whose data is then not used"
         else:

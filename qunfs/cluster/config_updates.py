@@ -123,6 +123,12 @@ def accept_loss(directory: Path | str) -> Cluster:
         return commit(cluster, loss_accepted_in=max(version, cluster.loss_accepted_in + 1))
 
 
+def allow_loading_objects(directory: Path | str, is_allowed: bool) -> Cluster:
+    """Give or withdraw the order that lets a load store user-defined objects, and return the cluster."""
+    with _changing(directory) as cluster:
+        return cluster if cluster.loads_objects == is_allowed else commit(cluster, loads_objects=is_allowed)
+
+
 def add_client(directory: Path | str, name: str, **allowed: Any) -> Cluster:
     """Add a client with new keys, and return the changed cluster.
 

@@ -208,6 +208,8 @@ class Cluster:
     resize: Resize | None = None
     loss_accepted_in: int = 0
     """Version of cluster.toml in which an operator last accepted that all replicas had lost their data, or 0."""
+    loads_objects: bool = False
+    """True while ``qunfs load`` may give states to the objects of user-defined types."""
 
     def with_set(self, number: int) -> "Cluster":
         """Return the cluster with the old or new server set of a resize selected.  Any other number is ignored."""
@@ -240,7 +242,8 @@ class Cluster:
     def limits(self) -> Limits:
         """The protocol limits for replicas and clients, adjusted to this cluster's ``[times]`` and protocol number."""
         limits = replace(DEFAULT_LIMITS, rest_after_s=self.times.rest_after_s, bury_after_s=self.times.bury_after_s)
-        return replace(limits, commit_within_s=self.times.gc_grace_s / 2, protocol=self.protocol)
+        limits = replace(limits, commit_within_s=self.times.gc_grace_s / 2, protocol=self.protocol)
+        return replace(limits, loads_objects=self.loads_objects)
 
     @property
     def highest_index(self) -> int:

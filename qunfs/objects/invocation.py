@@ -230,16 +230,22 @@ def as_query(body: Body, takes: Shapes = NO_ARGUMENT) -> MethodBody:
 
 
 def update(
-    name: str, takes: Shapes, *, grows: bool = False, any_id: bool = False, version: int = 1
+    name: str,
+    takes: Shapes,
+    *,
+    grows: bool = False,
+    any_id: bool = False,
+    version: int = 1,
+    loads_objects: bool = False,
 ) -> Callable[[Body], Body]:
     """Return a decorator that registers a file system update, which changes objects and returns its result.
 
     ``takes`` has the accepted argument types, as for :func:`query`.  With ``grows``, the update is refused when disks
-    are full.  For ``any_id`` and ``version``, see :class:`qunfs.protocol.model.operation.Method`.
+    are full.  For the other options, see :class:`qunfs.protocol.model.operation.Method`.
     """
 
     def decorate(body: Body) -> Body:
-        @REGISTRY.update(name, grows=grows, any_id=any_id, version=version)
+        @REGISTRY.update(name, grows=grows, any_id=any_id, version=version, loads_objects=loads_objects)
         def run(views: Mapping[int, ObjectView], context: Context) -> bytes | MethodFailed:
             call = Invocation(views, context, takes)
             try:

@@ -1,7 +1,8 @@
 """The replica method that loads the objects of user-defined types from a dump.
 
-It writes rows that no method of the type has computed.  So it works only while ``load.begin`` has hidden the root
-directory, and never changes an object that is complete.  It needs no installed type.
+It writes rows that no method of the type has computed.  So it works only while cluster.toml allows it and
+``load.begin`` has hidden the root directory, and never changes an object that is complete.  It needs no installed
+type.
 """
 
 from collections.abc import Sequence
@@ -28,7 +29,7 @@ _PIECE: Final = fields(int, tuple, bool)
 _ROW: Final = fields(bytes, bytes)
 
 
-@update(LOAD_OWN, fields(tuple), grows=True, version=WHOLE_DUMPS)
+@update(LOAD_OWN, fields(tuple), grows=True, version=WHOLE_DUMPS, loads_objects=True)
 def load_own(call: Invocation) -> list[int]:
     """Store one piece for each object of the operation but the root directory.  The argument is (pieces,).
 

@@ -10,7 +10,7 @@ import trio
 
 from qunfs.admin.salvaged_registers import _one_per_server
 from qunfs.client.driver.registers import open_registers
-from qunfs.cluster import Cluster
+from qunfs.cluster import Cluster, load
 from qunfs.host import processes
 from qunfs.maintenance.dump.version_choice import Disk
 from qunfs.registers.variants import Variant, a_masking, self_timed_dissemination, u_dissemination, u_masking
@@ -90,6 +90,7 @@ def test_a_stored_dump_of_protocol_18_loads(tmp_path: Path) -> None:
     """It has a register, an object of an own type, and a file with replicated contents that has lost bytes."""
     with running(tmp_path / "d", b=0) as new:
         said_here("load", STORED, new.directory)
+        assert not load(new.directory).loads_objects
         assert read(new, {(u_dissemination(0), b"greeting"): b""}) == {(u_dissemination(0), b"greeting"): b"hello"}
         said_here("dump", new.directory, tmp_path / "again", code=4)  # This cluster has no block servers.
     assert (tmp_path / "again").read_bytes().splitlines()[1:-1] == STORED.read_bytes().splitlines()[1:-1]

@@ -12,7 +12,7 @@ from qunfs.objects.ids import DIRECTORY_TYPE, ROOT
 from qunfs.objects.own_object_loading import LOAD_OWN
 from qunfs.objects.own_type_ids import OWN_TYPE, is_own
 from qunfs.protocol.model.change_feed_pages import ID_BYTES
-from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.errors import LocalError, OperationRefused
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import Call, QueryUpdate
 from qunfs.protocol.model.packing import pack
@@ -72,7 +72,12 @@ async def load_own_objects(core: QueryUpdate, lines: Iterable[ObjectLine]) -> se
         named = ((ROOT, DIRECTORY_TYPE), *((line.obj, OWN_TYPE) for line in batch))
         argument = pack(([tuple(line) for line in batch],))
         call = Call(LOAD_OWN, named, argument, SUPERUSER, home=ROOT, version=WHOLE_DUMPS)
-        reply = parse_answer(await core.update(call))
+        try:
+            reply = parse_answer(await core.update(call))
+        except OperationRefused as error:
+            if type(error) is not OperationRefused:  # Its subclasses know their cause.
+                raise
+            raise LocalError(f"{error}: give all servers this machine's cluster.toml, and run this again") from error
         if not reply.ok:
             raise LocalError(f"replicas refuse the objects of your own types: {reply.status.name}")
         kept.update(reply.result)

@@ -152,6 +152,9 @@ class Limits:
     protocol: int = PROTOCOL
     """The cluster's protocol number.  Clients send operations in it, and replicas admit no update of a later one."""
 
+    loads_objects: bool = False
+    """True while cluster.toml lets a load give states to the objects of user-defined types."""
+
 
 DEFAULT_LIMITS = Limits()
 

@@ -175,6 +175,11 @@ class Method:
     """
     for_admins: bool = False
     """True for a resize-only (``raw``) query that is also open to every client that may act as root."""
+    loads_objects: bool = False
+    """True for an update that bypasses the methods of user-defined types, and so needs an order in cluster.toml.
+
+    It must also run ``alone``, since replicas get the order at different times.
+    """
 
 
 NO_ARGUMENT: Final = b"\xc0"
@@ -277,12 +282,23 @@ class Registry:
         return decorate
 
     def update(
-        self, name: str, *, version: int = 1, grows: bool = False, any_id: bool = False
+        self, name: str, *, version: int = 1, grows: bool = False, any_id: bool = False, loads_objects: bool = False
     ) -> Callable[[MethodBody], MethodBody]:
         """Return a decorator that registers a function as an update method."""
 
         def decorate(body: MethodBody) -> MethodBody:
-            self.register(Method(name, version, MethodClass.UPDATE, body, grows=grows, any_id=any_id))
+            self.register(
+                Method(
+                    name,
+                    version,
+                    MethodClass.UPDATE,
+                    body,
+                    grows=grows,
+                    alone=loads_objects,
+                    any_id=any_id,
+                    loads_objects=loads_objects,
+                )
+            )
             return body
 
         return decorate

@@ -93,6 +93,7 @@ from qunfs.protocol.replica.admission import (
     in_time,
     is_early,
     is_overdue,
+    lacks_order,
     lease_refusal,
     leaves_volume,
     may_hurry,
@@ -799,6 +800,8 @@ class Replica:
         method = self._registry.find(operation.method, operation.version)
         if method is None or method.kind is not _UPDATE or (method.raw and not may_move(self._rights_of(origin))):
             return UpdateReply(Status.REFUSED, answer=f"unknown update method {operation.method}".encode())
+        if lacks_order(method, self.limits):
+            return UpdateReply(Status.REFUSED, answer=b"cluster.toml does not allow objects to be loaded")
         try:
             views = {obj: self.store.open(obj, candidate.lt_co[at]) for at, obj in enumerate(candidate.objects)}
         except VersionMissing:

@@ -2,6 +2,7 @@
 
 import json
 import os
+from dataclasses import replace
 
 import pytest
 
@@ -18,10 +19,12 @@ from qunfs.objects.ids import DIRECTORY_TYPE, ROOT
 from qunfs.objects.own_object_loading import LOAD_OWN
 from qunfs.objects.own_type_ids import OWN_TYPE, id_of
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.protocol.model.messages import Status
+from qunfs.protocol.model.operation import CHAIN, GROUP, Call, Credentials
 from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import WHOLE_DUMPS
 from tests.support import shelf
+from tests.support.confined import TAG, VolumeHarness, empty
 from tests.support.damage import bench_on
 from tests.support.dumps import dump, load, new_core, tree_of
 from tests.support.local_qu import START_NS, LocalQu
@@ -137,6 +140,19 @@ async def test_only_the_superuser_creates_objects_and_only_during_a_load() -> No
     for key in (b"", b"\0z", b"L", b"S" * 257):
         assert await status_of(SUPERUSER, key=key) is nfsstat3.NFS3ERR_INVAL
     assert await status_of(SUPERUSER) is nfsstat3.NFS3_OK
+
+
+async def test_replicas_load_objects_only_by_order() -> None:
+    site = VolumeHarness(rows=empty())
+    site.do("load.begin", (ROOT,), TAG)
+    piece = (LOAD_OWN, (ROOT, X), (((X, ((b"Sa", b"\1"),), True),),))
+    assert site.update(*piece).status is Status.REFUSED
+    for batch in (GROUP, CHAIN):
+        site.update(*piece, batch=batch)
+        assert b"Sa" not in site.rows(X)
+    site.replicas[0].limits = replace(site.replicas[0].limits, loads_objects=True)
+    site.do(*piece)
+    assert site.rows(X)[b"Sa"] == b"\1"
 
 
 def test_invalid_lines_are_refused() -> None:

@@ -2,6 +2,7 @@
 
 from qunfs.api.own_types import execution
 from qunfs.objects import own_object_loading
+from qunfs.protocol.replica import admission
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns
 
@@ -25,3 +26,9 @@ def a_load_overwrites_objects() -> None:
 def methods_run_on_partly_loaded_objects() -> None:
     """A method computes with half of a state, and the load then overwrites its changes."""
     returns(own_object_loading.is_partly_loaded, False, inside=execution._run)
+
+
+@mutant("objects need an order", RULE, f"{TESTS}replicas_load_objects_only_by_order")
+def objects_are_loaded_without_an_order() -> None:
+    """An admin client gives a new object any state, in a cluster that has no files."""
+    returns(admission.lacks_order, False)

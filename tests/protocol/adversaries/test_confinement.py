@@ -187,6 +187,7 @@ def _prepared_for(name, registry):
         site.do("lease.recall", (object_of(LEASE),), 2)
     if name == "load.own":
         site.do("load.begin", (ROOT,), TAG)
+        site.replicas[0].limits = replace(site.replicas[0].limits, loads_objects=True)
     if name == "volume.make":
         site.do("dir.mkdir", (ROOT, NEW_DIR), (ROOT, b"new", NEW_DIR, MODE))
     return site
