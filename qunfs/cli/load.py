@@ -97,10 +97,12 @@ def _allow_objects(directory: Path, is_allowed: bool) -> None:
     """Give or withdraw the order without which replicas load no user-defined objects."""
     from qunfs.admin.membership_changes import reload_replicas
     from qunfs.cli.config_changes import tell_others
+    from qunfs.cluster import load as load_cluster
     from qunfs.cluster.config_updates import allow_loading_objects
 
+    was_allowed = load_cluster(directory).loads_objects
     changed = allow_loading_objects(directory, is_allowed)
     running = reload_replicas(changed, 0.0, lambda _: None)
-    if len(running) < changed.n:
+    if was_allowed != is_allowed and len(running) < changed.n:
         say(f"cluster.toml {'now' if is_allowed else 'no longer'} allows objects of your own types to be loaded")
         tell_others(changed, running)
