@@ -105,7 +105,7 @@ def _recorded(directory: Path) -> _Record | None:
     with suppress(OSError, ValueError, RecursionError):
         match json.loads(read_small(directory / ORIGIN)):
             case {"id": str(id_), "path": str(path), "inode": int(inode)} if "\0" not in path:
-                return _Record(id_, path, inode)
+                return _Record(id_, os.fsdecode(path.encode(errors="surrogateescape")), inode)
     return None
 
 
@@ -114,5 +114,6 @@ def _record(directory: Path) -> None:
     if old is not None and _is_accurate(old, directory):
         return
     with suppress(OSError):  # In a container or under systemd, the directory may be read-only.
-        new = _Record(old.id if old else os.urandom(16).hex(), os.path.realpath(directory), directory.stat().st_ino)
+        path = os.fsencode(os.path.realpath(directory)).decode(errors="surrogateescape")  # The same in every locale.
+        new = _Record(old.id if old else os.urandom(16).hex(), path, directory.stat().st_ino)
         keys.replace(directory / ORIGIN, json.dumps(new._asdict()) + "\n", 0o644, writer=os.urandom(4).hex())
