@@ -33,7 +33,7 @@ def _misfit(one: StoredRegister, old_t: int, new_n: int) -> str:
 
     One in the default variant always fits, because it goes to the new default.
     """
-    if one.variant.n <= new_n or one.variant == u_dissemination(old_t) or one.name.startswith(OWN_PREFIXES):
+    if one.variant.n <= new_n or one.variant == u_dissemination(old_t):
         return ""
     return f"need {one.variant.n} servers ({one.variant.name} with f={one.variant.f})"
 
