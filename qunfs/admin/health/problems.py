@@ -14,7 +14,6 @@ from qunfs.admin.health.view import ClusterView, ResizeStage, level_of
 from qunfs.base._steps import OR, Do, Step, Steps, note
 from qunfs.base.formatting import counted, named
 from qunfs.host.mounts import EXPIRED, REFUSED
-from qunfs.maintenance.scan import namespace_loss
 from qunfs.maintenance.snapshots.schedule import is_last_expiring, is_missed
 from qunfs.maintenance.upkeep import _missing_blocks
 from qunfs.maintenance.upkeep.job_clock import SKEW_NS
@@ -24,6 +23,7 @@ from qunfs.maintenance.upkeep.shortage import is_out_of_quota, shortage_of
 from qunfs.net.blocks.placing import copies, share_of
 from qunfs.protocol.model.evidence import Ground
 from qunfs.protocol.model.quorum import mask_of, servers_of
+from qunfs.protocol.replica import namespace_loss
 
 _LIES: Final = (Ground.WRONG_BLOCK.value, Ground.MALFORMED.value)
 _GROWTH_MIN: Final = 1 << 20

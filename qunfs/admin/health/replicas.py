@@ -18,7 +18,6 @@ from qunfs.cluster import Cluster, resize_gate
 from qunfs.cluster.history import link_of
 from qunfs.host.mounts import MountRecord
 from qunfs.host.processes import replica_pid
-from qunfs.maintenance.scan import namespace_loss
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
 from qunfs.net import _causes
 from qunfs.net.reactor import TOO_MANY
@@ -28,6 +27,7 @@ from qunfs.protocol.model.errors import LocalError, ahead_or_behind
 from qunfs.protocol.model.evidence import Finding, Ground, is_vouched_for, text_of
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.quorum import ThresholdQuorums, completing, is_between_correct, mask_of, servers_of
+from qunfs.protocol.replica import namespace_loss
 
 Answers = Sequence[Mapping[str, Any] | None]
 """Each replica's status reply, or None if it has not replied."""
@@ -155,7 +155,8 @@ class ClusterStatus:
 
     def has_lost_namespace(self) -> bool:
         """Return whether all replicas have lost their data, and no operator has accepted that yet."""
-        return namespace_loss.is_lost(self.cluster, {server: one.values for server, one in self.replicas.items()})
+        statuses = {server: one.values for server, one in self.replicas.items()}
+        return namespace_loss.is_lost(self.cluster.quorums, statuses)
 
     def silent(self) -> list[int]:
         """Return the replicas that have not answered."""

@@ -11,9 +11,8 @@ from qunfs.cluster import Cluster
 from qunfs.maintenance.scan.histories import PATIENCE_S
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import mask_of
-from qunfs.protocol.replica.namespace_loss import confirmed_mark, is_serving, reported_mark
+from qunfs.protocol.replica.namespace_loss import SUMMARY, is_lost, is_serving
 
-SUMMARY: Final = "the replicas have lost their data, and began with an empty file system"
 _WAIT_S: Final = 6 * PATIENCE_S
 _RETRY_S: Final = 0.5
 
@@ -26,11 +25,6 @@ class NamespaceLost(LocalError):
         super().__init__(
             f"{SUMMARY}; bring their disks back, or restore a snapshot or dump and then run: qunfs accept-loss {where}"
         )
-
-
-def is_lost(cluster: Cluster, statuses: Mapping[int, Mapping[str, object]]) -> bool:
-    """Return whether b+1 of the replicas' untrusted statuses report a loss that has not been accepted."""
-    return confirmed_mark(cluster.quorums, {server: reported_mark(one) for server, one in statuses.items()}) > 0
 
 
 async def require_no_loss(core: QuClient) -> None:
@@ -54,7 +48,7 @@ async def require_no_loss(core: QuClient) -> None:
         async with trio.open_nursery() as nursery:
             for server in range(cluster.n):
                 nursery.start_soon(ask, server)
-    if is_lost(cluster, statuses):
+    if is_lost(cluster.quorums, statuses):
         raise NamespaceLost(cluster)
     if not has_quorum():
         where = shlex.quote(str(cluster.directory))

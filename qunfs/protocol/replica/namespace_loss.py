@@ -11,6 +11,7 @@ from typing import Final
 from qunfs.protocol.model.quorum import QuorumSystem, completing
 from qunfs.protocol.store.interface import StoreView
 
+SUMMARY: Final = "the replicas have lost their data, and began with an empty file system"
 STATUS_KEY: Final = "namespace_lost_in"
 """Key of the mark in a replica's status."""
 _NOTE: Final = b"namespace lost"
@@ -54,3 +55,8 @@ def confirmed_mark(quorums: QuorumSystem, marks: Mapping[int, int]) -> int:
 def inherit_mark(store: StoreView, quorums: QuorumSystem, marks: Mapping[int, int]) -> None:
     """Replace the mark of a store that is about to be rebuilt by that of the peers, whose namespace it gets."""
     set_mark(store, confirmed_mark(quorums, marks))
+
+
+def is_lost(quorums: QuorumSystem, statuses: Mapping[int, Mapping[str, object]]) -> bool:
+    """Return whether b+1 of the replicas' untrusted statuses report a loss that has not been accepted."""
+    return confirmed_mark(quorums, {server: reported_mark(one) for server, one in statuses.items()}) > 0
