@@ -4,12 +4,14 @@ import lzma
 import shutil
 import tarfile
 from contextlib import closing
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
 
 from qunfs import cluster
 from qunfs.client.blocks.encryption import ContentsCipher
+from qunfs.maintenance.mirror.cache import cached_mirror, mirror_path
 from qunfs.maintenance.mirror.namespace import FORMAT, Mirror
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.snapshots.catalog import believed, parse_head_untrusted
@@ -55,6 +57,18 @@ def test_a_mirror_opens_as_long_as_its_format_has_the_same_name(tmp_path: Path) 
     with closing(Mirror(threshold(0), print, str(path))) as mirror:
         assert (mirror.totals["directories"], mirror.totals["files"], mirror.has_matching_links()) == (3, 5, True)
         assert ROOT.to_bytes(8) + b"ed" in dict(mirror.rows())
+
+
+@pytest.mark.parametrize(("number", "files"), [(1, 0), (2, 5)])
+def test_a_cached_mirror_without_loss_marks_is_read_anew(tmp_path: Path, number: int, files: int) -> None:
+    made = cluster.create(tmp_path / "c", b=0)
+    stored = lzma.decompress(Path(__file__).with_name(f"qunfs-mirror-{number}.db.xz").read_bytes())
+    made.run_directory.mkdir(exist_ok=True)
+    mirror_path(made).write_bytes(stored)
+    checksum = sha256(f"qunfs mirror {number} {made.server_set} ".encode() + made.identity + stored)
+    mirror_path(made).with_suffix(".sum").write_bytes(checksum.digest())
+    with cached_mirror(made, print) as mirror:
+        assert mirror.totals["files"] == files
 
 
 def test_a_stored_order_to_drop_the_oldest_snapshots(tmp_path: Path) -> None:

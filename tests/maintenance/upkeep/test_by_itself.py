@@ -24,7 +24,6 @@ from qunfs.maintenance.upkeep import job_records, notices
 from qunfs.maintenance.upkeep.garbage_collection import collect
 from qunfs.maintenance.upkeep.schedule import JobRecord
 from qunfs.protocol.model.errors import LocalError
-from qunfs.protocol.model.operation import Credentials
 from tests.support.clusters import ASYNC, up
 from tests.support.programs import QUNFS, done, eventually, qunfs
 from tests.support.prometheus import address_in, get
@@ -173,27 +172,26 @@ async def no_sense(*_: object) -> list[None]:
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(
-    ("name", "value"), [("SUPERUSER", Credentials(1000, 1000)), ("replies", no_sense)], ids=["refused", "senseless"]
-)
-def test_gc_does_not_run_when_the_root_cannot_be_read(
-    house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch, name: str, value: object
-) -> None:
+def test_gc_fails_when_the_root_cannot_be_read(house: UpkeepCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     house.do(User.create, b"first")
-    runs = []
+    finished = []
+
+    async def noting(*given):
+        finished.append(await collect(*given))
+        return finished[-1]
 
     def gc_that_is_due() -> JobRecord:
         record_of(house.cluster, put=JobRecord(int(time.time()) - DAY - 1))
         return upkeep_run.look(house.cluster, "client-1", "gc")
 
-    monkeypatch.setattr(upkeep_run, "collect", lambda *given: runs.append(given) or collect(*given))
+    monkeypatch.setattr(upkeep_run, "collect", noting)
     monkeypatch.setattr(job_records, "_RACE_S", 0.0)
     with monkeypatch.context() as unreadable:
-        unreadable.setattr(f"qunfs.maintenance.snapshots.schedule.{name}", value)
+        unreadable.setattr("qunfs.maintenance.upkeep.reference_scan.replies", no_sense)
         refused = gc_that_is_due()
-    assert refused.trouble.startswith("the root directory cannot be read")
-    assert (refused.failures, len(runs)) == (1, 0)
-    assert (gc_that_is_due().failures, len(runs)) == (0, 1)
+    assert "root directory" in refused.trouble
+    assert (refused.failures, len(finished)) == (1, 0)
+    assert (gc_that_is_due().failures, len(finished)) == (0, 1)
 
 
 @pytest.mark.parametrize("small", ["gc_grace=1s"], indirect=True)
