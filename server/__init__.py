@@ -3,7 +3,8 @@
 Start at :mod:`service`, whose ``Service`` handles a batch of messages, commits, and then replies.
 
 - Storage: :mod:`store` opens the data directory.  :mod:`disk_rows` combines a write-ahead log (:mod:`journal`) with an
-  LMDB database (:mod:`lmdb_rows`).  :mod:`read_only` reads both without changing them.
+  LMDB database (:mod:`lmdb_rows`).  :mod:`read_only` reads both without changing them.  :mod:`_extents` keeps
+  their files writable on a full XFS or btrfs.
 - Damage: :mod:`_checksums` verifies each row, and :mod:`_damaged_rows` replaces those that are wrong.
 - Background work: :mod:`checkpoints` times the checkpoints, :mod:`version_pruner` prunes old versions of idle objects,
   and :mod:`compaction` and :mod:`database_rewrite` shrink the database file.

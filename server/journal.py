@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 
 from qunfs.base.paths import sync_directory
 from qunfs.protocol.model.errors import StorageError
+from qunfs.server._extents import disable_copy_on_write
 
 JOURNAL_BYTES: Final = 4 << 20
 """Default size of the log, enough for about 2,000 updates.  A full log forces a checkpoint."""
@@ -59,6 +60,8 @@ class Journal:
 
     def __init__(self, path: Path, durable: bool, read_only: bool = False) -> None:
         self._durable = durable
+        if not read_only:
+            disable_copy_on_write(path)
         self._file = os.open(path, (os.O_RDONLY if read_only else os.O_RDWR) | os.O_CLOEXEC)
         try:
             page = os.pread(self._file, _HEADER_PAGE, 0)
@@ -184,6 +187,7 @@ def create_journal(path: Path, size: int = JOURNAL_BYTES) -> None:
     """Create an empty log at ``path``, atomically replacing any existing file.  Raises OSError."""
     page = _header(MAGIC, os.urandom(_IDENTITY_BYTES), size)
     fresh = path.with_name(path.name + ".new")
+    disable_copy_on_write(fresh)
     file = os.open(fresh, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
     try:
         _write(file, page.ljust(size, b"\0"), 0)

@@ -21,6 +21,7 @@ from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.server import _checksums
 from qunfs.server._checksums import RowDamaged
 from qunfs.server._damaged_rows import find_damage
+from qunfs.server._extents import allocated_prefix, disable_copy_on_write
 
 Durability = Literal["sync", "async"]
 
@@ -81,6 +82,7 @@ class LmdbRows:
             self._environment = self._open_environment(map_bytes_min)
             self._file = os.open(directory / "data.mdb", os.O_RDWR | os.O_CLOEXEC)
             # Blocks that an earlier run preallocated are still in the file.
+            self._allocated_bytes = allocated_prefix(self._file)
             self._allocate(os.fstat(self._file).st_blocks * _STAT_BLOCK_BYTES)
             self._make_room()
             if self._environment.info()["last_txnid"] == 0 and self._room() < _INITIAL_SPACE_MIN:
@@ -92,6 +94,8 @@ class LmdbRows:
 
     def _open_environment(self, map_bytes_min: int) -> lmdb.Environment:
         data = self.directory / "data.mdb"
+        disable_copy_on_write(data)
+        disable_copy_on_write(self.directory / "lock.mdb")
         in_use = data.stat().st_blocks * _STAT_BLOCK_BYTES if data.exists() else 0
         return lmdb.open(
             os.fsencode(self.directory),

@@ -31,6 +31,7 @@ from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.protocol.replica.startup import HAS_PAST, Outdated, is_unused
 from qunfs.protocol.store.object_cache import Genesis
 from qunfs.protocol.store.versions import VersionStore
+from qunfs.server._extents import disable_copy_on_write
 from qunfs.server.database_rewrite import FOLDER, remove_leftovers
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability, LmdbRows
@@ -42,6 +43,8 @@ ACCEPTED_LOSS: Final = b"accepted loss"
 """Key of the flag that is set when a replica was started although it may have lost acknowledged updates."""
 _REPLACEMENT: Final = b"replacement"
 """Key under which the store records, at its creation, the id that cluster.toml gives a replacement server."""
+_MARK_BYTES: Final = 4096
+"""Size of the marker.  btrfs keeps a small file in its metadata, where it cannot be overwritten on a full disk."""
 _MOVING: Final = "old.part"
 _DATA: Final = (
     "data.mdb",
@@ -336,9 +339,10 @@ def _write_mark(directory: Path, durability: Durability, boot: str) -> None:
         for used in ("clean", "unclean"):
             with contextlib.suppress(FileNotFoundError):
                 (directory / used).replace(fresh)
+        disable_copy_on_write(fresh)
         file = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
-            size = os.pwrite(file, f"{durability} {boot}\n".encode(), 0)
+            size = os.pwrite(file, f"{durability} {boot}\n".encode().ljust(_MARK_BYTES), 0)
             os.ftruncate(file, size)
             os.fsync(file)
         finally:
