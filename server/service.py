@@ -24,6 +24,7 @@ from qunfs.cluster.watcher import ConfigWatcher
 from qunfs.host import disks
 from qunfs.host.reloading import ReloadReport, write_reload_report
 from qunfs.net.connection import Connection
+from qunfs.net.host_port import format_address
 from qunfs.net.reactor import Reactor
 from qunfs.net.stop_signals import StopSignals, finish_requests_first
 from qunfs.net.tls import Peer
@@ -216,7 +217,7 @@ class Service:
         finish_requests_first()
         host, port = self._cluster.listen_host(self._server), self._cluster.servers[self._server].port
         self._reactor.listen(host, port, self._cluster.local_directory(self._server))
-        log.info("server %d listens on %s:%d, durability %s", self._server, host, port, self._durability)
+        log.info("server %d listens on %s, durability %s", self._server, format_address(host, port), self._durability)
         self._report_reload()
 
     def run(self) -> None:
@@ -336,7 +337,7 @@ class Service:
             raise LocalError("it is not needed any more, and stops")
         before, now = self._cluster.servers[self._server], new.servers[self._server]
         if (before.host, before.port) != (now.host, now.port):
-            raise LocalError(f"server {self._server} is to listen on {now.host}:{now.port}: restart it")
+            raise LocalError(f"server {self._server} is to listen on {format_address(now.host, now.port)}: restart it")
         pair_keys, renewed = new.pair_keys(self._server), renewed_servers(self._cluster, new)
         # If this server's own keys changed, drop every connection: all peers connected with the old keys and would send
         # MACs that it can no longer verify.

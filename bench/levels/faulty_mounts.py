@@ -16,6 +16,7 @@ from qunfs.bench.harness.runs import FaultScope
 from qunfs.bench.harness.targets import BenchmarkTarget, mounts_of
 from qunfs.bench.levels.faults import FaultInjector
 from qunfs.bench.system import System
+from qunfs.net.host_port import format_address
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -54,7 +55,7 @@ class MountLatencies:
         """Mount with metrics enabled, yield the mount's PIDs, and collect the latency histogram before unmounting."""
         with socket.create_server(("127.0.0.1", 0)) as free:
             host, port = free.getsockname()
-        with mounted_with(self._system, f"{self._options},metrics={host}:{port}".strip(",")) as serving:
+        with mounted_with(self._system, f"{self._options},metrics={format_address(host, port)}".strip(",")) as serving:
             yield serving
             self._buckets += buckets_of(_metrics(host, port))
 

@@ -20,6 +20,7 @@ from qunfs.base.paths import give_to_owner, is_root_visiting, open_log
 from qunfs.cluster import Cluster
 from qunfs.host import disks, processes, systemd_units
 from qunfs.maintenance.upkeep.schedule import keeper_here
+from qunfs.net.host_port import format_address
 from qunfs.protocol.model.errors import LocalError
 
 log = logging.getLogger(__name__)
@@ -180,7 +181,7 @@ def _spawn_upkeep(cluster: Cluster, client: str, metrics: str) -> None:
 def _upkeep_metrics_address(cluster: Cluster, metrics: str) -> str:
     """Return the address for upkeep's metrics, whose port follows those of the replicas."""
     host, port = address.parse(metrics.removesuffix("+") + "+", cluster.n)
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return format_address(host, port)
 
 
 def _opened(path: Path, flags: int) -> BinaryIO:

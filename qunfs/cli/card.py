@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from qunfs.cli.init import parse_address
+from qunfs.cli.init import address_or_card
 from qunfs.cli.options import cluster_directory
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
@@ -36,10 +36,9 @@ def card(
     Exit codes: 0 printed, 1 not created (one line says why), 2 wrong usage.
     """
     from qunfs.cluster import cards
-    from qunfs.cluster.cluster_creation import check_address
+    from qunfs.cluster.cluster_creation import checked_address
 
-    host, port = parse_address("address", address)
-    check_address(host, port)
+    host, port = checked_address(address_or_card("address", address))
     if host in ("0.0.0.0", "::"):  # noqa: S104
         raise LocalError(f"others cannot reach {host}; give this machine's address, and later use: qunfs up --listen")
     try:

@@ -13,6 +13,7 @@ from qunfs.cli.text_layout import columns, tell
 from qunfs.cluster import Client, Cluster
 from qunfs.maintenance.upkeep.notices import Notice
 from qunfs.net.blocks.placing import copies
+from qunfs.net.host_port import format_address
 
 
 class ContentsStatus:
@@ -61,7 +62,7 @@ class ContentsStatus:
         """Return the address, state and disk usage of each block server."""
         rows = []
         for server in self.cluster.servers:
-            row = {"server": server.index, "address": f"{server.host}:{server.block_port}", "state": "silent"}
+            row = {"server": server.index, "address": format_address(server.host, server.block_port), "state": "silent"}
             entry = self._view.blocks[server.index]
             if entry.is_up:
                 row["state"] = "full" if entry.is_full else "running"

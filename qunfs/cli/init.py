@@ -12,7 +12,7 @@ from qunfs.base.formatting import counted
 from qunfs.cli.config_changes import tell_to_accept
 from qunfs.cli.enable_contents import tell_of_contents
 from qunfs.cli.output import note_typed, say
-from qunfs.protocol.model.errors import LocalError
+from qunfs.net.host_port import AddressError, format_address, parse_address
 
 
 class Contents(StrEnum):
@@ -83,7 +83,7 @@ def init(
         times=DEFAULT_TIMES if times is None else parse_times(times),
     )
     names = ", ".join(client.name for client in made.clients[:4]) + (", ..." if len(made.clients) > 4 else "")
-    where = f"{made.servers[0].host}:{made.servers[0].port}" + (" and following" if made.n > 1 else "")
+    where = format_address(made.servers[0].host, made.servers[0].port) + (" and following" if made.n > 1 else "")
     say(f"{directory}: {counted(made.n, 'replica')} (b={made.b}, t={made.t}) at {where}; clients {names}")
     if made.replicates_contents:
         tell_of_contents(made)
@@ -104,16 +104,17 @@ def init(
 
 def parse_addresses(text: str) -> list[tuple[str, int]]:
     """Parse ``host:port,host:port``, with IPv6 hosts in brackets.  Raise LocalError that names an invalid address."""
-    return [parse_address("--servers", part, "10.0.0.1:9000,10.0.0.2:9000") for part in text.split(",")]
+    return [address_or_card("--servers", part, "10.0.0.1:9000,10.0.0.2:9000") for part in text.split(",")]
 
 
-def parse_address(option: str, text: str, example: str = "10.0.0.1:9000") -> tuple[str, int]:
+def address_or_card(option: str, text: str, example: str = "10.0.0.1:9000") -> tuple[str, int]:
     """Parse ``host:port``, or read a card file.  Otherwise raise LocalError that names ``option`` and ``example``."""
-    host, colon, port = text.strip().rpartition(":")
-    if not colon or not host or not port.isdecimal():
-        if text.strip().endswith(".card") or os.path.isfile(text.strip()):
-            from qunfs.cluster import cards
+    try:
+        return parse_address(text)
+    except AddressError as error:
+        path = os.path.expanduser(text.strip())  # Shells do not expand ~ after a comma.
+        if not path.endswith(".card") and not os.path.isfile(path):
+            raise AddressError(f"{option}: {error}; give HOST:PORT, for example {example}") from None
+    from qunfs.cluster import cards
 
-            return cards.read(Path(os.path.expanduser(text.strip())))  # Shells do not expand ~ after a comma.
-        raise LocalError(f"{option}: {text.strip()!r} is not HOST:PORT; give for example {example}")
-    return host.removeprefix("[").removesuffix("]"), int(port)
+    return cards.read(Path(path))

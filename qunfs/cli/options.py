@@ -10,6 +10,7 @@ from typing import Annotated, Any
 import typer
 
 from qunfs.base.quantities import parse_duration, parse_mebibytes
+from qunfs.net.host_port import AddressError, parse_ip
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -141,16 +142,15 @@ MetricsAddress = Annotated[
 def listen_on(address: str | None) -> None:
     """Set the listen address for this process and its children, through the environment.
 
-    Raise ``typer.BadParameter`` if it is not an IP address.
+    Raise ``typer.BadParameter`` if it is not an IP address, and AddressError if the inherited one is mistyped.
     """
-    import ipaddress
-
-    from qunfs.cluster.model import LISTEN
+    from qunfs.cluster.model import LISTEN, listen_override
 
     if address is None:
+        listen_override()
         return
     try:
-        os.environ[LISTEN] = str(ipaddress.ip_address(address.strip().removeprefix("[").removesuffix("]")))
-    except ValueError:
-        why = f"{address!r}: give an IP address such as 0.0.0.0 or ::, and no port; cluster.toml has the ports"
+        os.environ[LISTEN] = parse_ip(address.strip())
+    except AddressError as error:
+        why = f"{error}; give an IP address such as 0.0.0.0 or ::, and no port; cluster.toml has the ports"
         raise typer.BadParameter(why, param_hint="--listen") from None

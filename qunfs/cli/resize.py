@@ -14,6 +14,7 @@ from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.init import parse_addresses
 from qunfs.cli.options import ClientName, ClusterDirectory
 from qunfs.cli.output import ProgressLine, say
+from qunfs.net.host_port import canonical
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -151,7 +152,8 @@ def _matches(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) 
             return False
     if addresses is None:
         return (cluster.b, cluster.t) == (quorums.b, quorums.t)
-    return cluster.quorums == quorums and list(addresses) == [(one.host, one.port) for one in cluster.servers]
+    current = [canonical((one.host, one.port)) for one in cluster.servers]
+    return cluster.quorums == quorums and list(map(canonical, addresses)) == current
 
 
 def _require_same(cluster: "Cluster", quorums: "QuorumSystem", addresses: Addresses) -> None:

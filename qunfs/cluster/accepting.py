@@ -12,6 +12,7 @@ from qunfs.cluster.file import load, parse, read
 from qunfs.cluster.history import follows, is_altered, link_of
 from qunfs.cluster.lenient_toml import decoded
 from qunfs.cluster.model import FILE_NAME, Cluster, holds_keys
+from qunfs.net.host_port import format_address
 from qunfs.protocol.model.errors import LocalError
 
 _REMEDY = "ask the sender for the right file"
@@ -114,7 +115,7 @@ def _own_servers(cluster: Cluster) -> dict[str, str]:
                 one.pair_keys(server.index)
             elif card.mac_public != server.mac_public:
                 raise LocalError(f"server {label} has this machine's certificate, but another MAC key; {_REMEDY}")
-            found[label] = f"this machine has the keys of server {label} at {server.host}:{server.port}"
+            found[label] = f"this machine has the keys of server {label} at {format_address(server.host, server.port)}"
     return found
 
 

@@ -18,6 +18,7 @@ from qunfs.cluster import keys
 from qunfs.cluster.file import HOST
 from qunfs.cluster.lenient_toml import decoded
 from qunfs.cluster.model import WAITING, Server
+from qunfs.net.host_port import canonical, format_address
 from qunfs.protocol.model.errors import LocalError
 
 _BEGIN: Final = "-----BEGIN QUNFS CARD-----"
@@ -49,7 +50,7 @@ class Card(tuple[str, int]):
         host, port = self
         body = _HEADER.pack(_FORMAT, port, self.mac_public, len(host)) + host.encode() + self.certificate_der
         lines = textwrap.wrap(base64.b64encode(body + _checksum(body)).decode(), 64)
-        return "\n".join([f"Public keys of the qunfs server at {host}:{port}", _BEGIN, *lines, _END, ""])
+        return "\n".join([f"Public keys of the qunfs server at {format_address(host, port)}", _BEGIN, *lines, _END, ""])
 
 
 def _checksum(body: bytes) -> bytes:
@@ -106,7 +107,7 @@ def create(directory: Path, host: str, port: int) -> Card:
     directory.mkdir(parents=True, exist_ok=True)
     with keys.lock_directory(directory):
         for card in waiting(directory).values():
-            if card == (host, port):
+            if canonical(card) == canonical((host, port)):
                 return card
         keys.ensure_directory(directory / WAITING)
         keys.ensure_directory(draft := _cleared_draft(directory / WAITING))

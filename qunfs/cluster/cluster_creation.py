@@ -12,11 +12,12 @@ from typing import Final
 
 from qunfs.base.paths import absolute
 from qunfs.cluster.cards import Card
-from qunfs.cluster.file import CONTENTS, HOST, NAME, NAME_RULE, load, text_of
+from qunfs.cluster.file import CONTENTS, NAME, NAME_RULE, load, text_of
 from qunfs.cluster.keys import new_certificate, new_mac_key, write_new
 from qunfs.cluster.model import CLIENTS_MAX, FILE_NAME, WAITING, Client, Cluster, Genesis, Server, is_free
 from qunfs.cluster.replication_setup import require_no_groups, with_contents
 from qunfs.cluster.times import DEFAULT_TIMES, Times, check_times
+from qunfs.net.host_port import PORT_MAX, AddressError, canonical, format_address, parse_host
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -57,7 +58,7 @@ def create(
     names = [f"client-{i + 1}" for i in range(clients)] if isinstance(clients, int) else list(clients)
     addresses = free_addresses(quorums.n) if addresses is None else addresses
     _check_names(names)
-    check_servers(quorums, addresses)
+    addresses = checked_servers(quorums, addresses)
     check_times(times)
     if contents not in CONTENTS:
         raise LocalError(f"contents {contents!r}: choose {' or '.join(CONTENTS)}")
@@ -79,7 +80,7 @@ def create(
 
 def _check_counts(quorums: QuorumSystem, clients: int) -> None:
     """Check the numbers of servers and clients, before anything is allocated for each of them."""
-    check_servers(quorums, ())
+    checked_servers(quorums, ())
     if not 1 <= clients <= CLIENTS_MAX:
         raise LocalError(_CLIENTS_RULE)
 
@@ -91,16 +92,21 @@ def _check_names(names: Sequence[str]) -> None:
         check_name(name)
 
 
-def check_servers(quorums: QuorumSystem, addresses: Sequence[tuple[str, int]]) -> None:
-    """Raise LocalError if there are too many servers, or if an address is invalid or used twice."""
+def checked_servers(quorums: QuorumSystem, addresses: Sequence[tuple[str, int]]) -> list[tuple[str, int]]:
+    """Return the addresses in canonical form.  Raise LocalError for too many servers, or a bad or repeated address."""
     if quorums.n > DEFAULT_LIMITS.servers_max:
         raise LocalError(
             f"{quorums.n} servers are too many; choose b and t so that 3t+2b+1 is at most {DEFAULT_LIMITS.servers_max}"
         )
-    for index, (host, port) in enumerate(addresses):
-        check_address(host, port)
-        if (first := addresses.index(addresses[index])) < index:
-            raise LocalError(f"servers {first} and {index} have the same address, {host}:{port}; give each its own")
+    checked = [checked_address(address) for address in addresses]
+    seen: dict[tuple[str, int], int] = {}
+    for index, address in enumerate(checked):
+        first = seen.setdefault(canonical(address), index)
+        if first < index:
+            raise LocalError(
+                f"servers {first} and {index} have the same address, {format_address(*address)}; give each its own"
+            )
+    return checked
 
 
 def check_cards(cluster: Cluster, replaced: Sequence[Server] = ()) -> None:
@@ -117,12 +123,17 @@ def check_name(name: str) -> None:
         raise LocalError(f"client name {name!r}: use {NAME_RULE}")
 
 
-def check_address(host: str, port: int) -> None:
-    """Raise LocalError if the host is malformed or the port is out of range."""
-    if not HOST.fullmatch(host) or not 1 <= port <= 65535:
-        raise LocalError(
-            f"server address {host}:{port}: give host:port with a port from 1 to 65535 and a well-formed host"
-        )
+def checked_address(address: tuple[str, int]) -> tuple[str, int]:
+    """Return a server's address in canonical form.  Raise AddressError if its host or its port is malformed.
+
+    A card is returned as it is, because its keys wait for the address as it was spelled when they were made.
+    """
+    if isinstance(address, Card):
+        return address
+    host, port = address
+    if not isinstance(port, int) or not 1 <= port <= PORT_MAX:
+        raise AddressError(f"server address {format_address(host, port)}: give a port from 1 to {PORT_MAX}")
+    return parse_host(host), port
 
 
 def _port_range(count: int) -> range:

@@ -10,6 +10,7 @@ A function that cannot make its change raises LocalError, and has then changed n
 
 import contextlib
 import os
+import shlex
 import shutil
 from collections.abc import Iterator
 from dataclasses import replace
@@ -18,7 +19,7 @@ from typing import Any
 
 from qunfs.base.paths import give_to_owner, sync_directory
 from qunfs.cluster import cards, fork_check, keys
-from qunfs.cluster.cluster_creation import check_address, check_cards, check_name, common_name
+from qunfs.cluster.cluster_creation import check_cards, check_name, checked_address, common_name
 from qunfs.cluster.file import INDEX_MAX, VERSION_MAX, load, read, text_of
 from qunfs.cluster.history import next_version
 from qunfs.cluster.keys import PRIVATE, new_certificate, new_mac_key
@@ -39,6 +40,7 @@ from qunfs.cluster.reload_check import require_same_key
 from qunfs.cluster.replication_setup import any_key, give_key, require_no_groups, with_block_ports, with_contents
 from qunfs.cluster.snapshots import DropOrder, ScheduleRule
 from qunfs.cluster.times import time_text
+from qunfs.net.host_port import canonical, format_address
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.protocol_numbers import PROTOCOL
@@ -207,11 +209,13 @@ def rotate_server(
     with _changing(directory) as cluster:
         own = cluster.server_directory(server)
         old = cluster.servers[server]
-        host, port = address or (old.host, old.port)
-        check_address(host, port)
-        if any((host, port) in other.addresses for other in cluster.servers if other is not old):
-            raise LocalError(f"another server has the address {host}:{port}; give server {server} one of its own")
-        block_port = old.block_port if (host, port) == (old.host, old.port) else 0
+        host, port = checked_address(address) if address else (old.host, old.port)
+        taken = {canonical(one) for other in cluster.servers if other is not old for one in other.addresses}
+        if address and canonical(address) in taken:
+            raise LocalError(
+                f"another server has the address {format_address(host, port)}; give server {server} one of its own"
+            )
+        block_port = old.block_port if canonical((host, port)) == canonical((old.host, old.port)) else 0
         replacement = os.urandom(8) if anew else old.replacement
 
         def servers_with(certificate_der: bytes, mac_public: bytes) -> tuple[Server, ...]:
@@ -225,9 +229,10 @@ def rotate_server(
             with installing_cards(changed):
                 return commit(cluster, servers=changed.servers)
         if address is None and old.has_card and not cluster.has_keys(server):
+            where = shlex.quote(format_address(host, port))
             raise LocalError(
-                f"server {server} makes its own keys; run there: qunfs card REMOTE_DIR {host}:{port} >FILE, and give "
-                f"--address FILE; or, to make its keys here, give --address {host}:{port}"
+                f"server {server} makes its own keys; run there: qunfs card REMOTE_DIR {where} >FILE, and give "
+                f"--address FILE; or, to make its keys here, give --address {where}"
             )
         with _new_keys(cluster, own, old.certificate_der) as fresh:
             certificate_der = new_certificate(fresh, common_name(cluster.identity, Peer("server", server)))

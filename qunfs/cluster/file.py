@@ -33,6 +33,7 @@ from qunfs.cluster.model import (
 from qunfs.cluster.snapshots import Snapshots
 from qunfs.cluster.tables import REMEDY, ConfigTable
 from qunfs.cluster.times import TIME_KEYS, Times
+from qunfs.net.host_port import format_address
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.protocol_numbers import FIRST, PROTOCOL, PROTOCOL_END
@@ -241,9 +242,9 @@ def _load_servers(top: ConfigTable, replicated: bool) -> tuple[Server, ...]:
             replacement=table.hexadecimal("replacement", 8) if table.has("replacement") else b"",
         )
         if any((server.host, server.port) in other.addresses for other in servers):
-            raise table.error("port", f"free: another server already has {server.host}:{server.port}")
+            raise table.error("port", f"free: another server already has {format_address(server.host, server.port)}")
         if server.block_port == server.port or any((server.host, server.block_port) in s.addresses for s in servers):
-            raise table.error("block_port", f"free: {server.host}:{server.block_port} is given twice")
+            raise table.error("block_port", f"free: {format_address(server.host, server.block_port)} is given twice")
         servers.append(server)
     return tuple(servers)
 

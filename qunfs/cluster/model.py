@@ -16,6 +16,7 @@ from qunfs.cluster import origin
 from qunfs.cluster.snapshots import NO_SNAPSHOTS, Snapshots
 from qunfs.cluster.times import DEFAULT_TIMES, Times
 from qunfs.net.addresses import own_addresses
+from qunfs.net.host_port import AddressError, parse_host
 from qunfs.net.tls import Peer, PeerDirectory, TlsIdentity
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
@@ -323,7 +324,7 @@ class Cluster:
 
     def listen_host(self, server: int) -> str:
         """Return the host that a server binds to in this process.  Behind NAT, it differs from the public address."""
-        return os.environ.get(LISTEN) or self.servers[server].host
+        return listen_override() or self.servers[server].host
 
     @property
     def uses_cards(self) -> bool:
@@ -497,6 +498,15 @@ def is_free(port: int) -> bool:
         except OSError:
             return False
     return True
+
+
+def listen_override() -> str | None:
+    """Return the host in QUNFS_LISTEN, or None if it is not set.  Raises AddressError."""
+    given = os.environ.get(LISTEN, "").strip()
+    try:
+        return parse_host(given) if given else None
+    except AddressError as error:
+        raise AddressError(f"{LISTEN}: {error}; give an address such as 0.0.0.0 or ::, or unset it") from None
 
 
 def is_loopback(host: str) -> bool:

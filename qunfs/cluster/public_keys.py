@@ -18,6 +18,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from qunfs.cluster.keys import write_new
 from qunfs.cluster.model import CARD_NAME, Client, Cluster, Server
+from qunfs.net.host_port import format_address
 from qunfs.protocol.model.errors import LocalError
 
 _PROBE: Final = X25519PrivateKey.generate()
@@ -87,7 +88,11 @@ def require_distinct(cluster: Cluster, remedy: str, replaced: Sequence[Server] =
         add(f"client {client.name}", client, sets)
     for one in sets:
         for server in one.servers:
-            add(f"{'new ' * one.is_new_set}server {server.index} ({server.host}:{server.port})", server, [one])
+            add(
+                f"{'new ' * one.is_new_set}server {server.index} ({format_address(server.host, server.port)})",
+                server,
+                [one],
+            )
 
 
 def _unique_values(member: Server | Client, used_in: Sequence[Cluster]) -> list[tuple[str, object]]:

@@ -8,7 +8,7 @@ from pathlib import Path
 from qunfs.base.paths import give_to_owner, remove_unless_mounted, sync_directory
 from qunfs.cluster import fork_check
 from qunfs.cluster.cards import Card
-from qunfs.cluster.cluster_creation import check_cards, check_servers, common_name, free_addresses
+from qunfs.cluster.cluster_creation import check_cards, checked_servers, common_name, free_addresses
 from qunfs.cluster.config_updates import commit, locked
 from qunfs.cluster.history import next_version
 from qunfs.cluster.keys import new_certificate, new_mac_key
@@ -24,6 +24,7 @@ from qunfs.cluster.model import (
     resize_key,
 )
 from qunfs.cluster.replication_setup import with_block_ports
+from qunfs.net.host_port import canonical, format_address
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.quorum import QuorumSystem
@@ -35,12 +36,14 @@ def addresses_for(cluster: Cluster, quorums: QuorumSystem, given: Sequence[Addre
     """Validate or choose the new servers' addresses.  Raises LocalError if the requested resize is not possible."""
     if given is None and not all(is_loopback(server.host) for server in cluster.servers):
         raise LocalError(f"this cluster is on several machines: give {quorums.n} addresses with --servers")
-    check_servers(quorums, given or ())
-    used = {(host.lower(), port) for server in cluster.servers for host, port in server.addresses}
-    for host, port in used.intersection((host.lower(), port) for host, port in given or ()):
-        raise LocalError(f"{host}:{port} belongs to a current server; both run for a while, so give another port")
+    given = checked_servers(quorums, given or ())
+    used = {canonical(address) for server in cluster.servers for address in server.addresses}
+    for host, port in used.intersection(map(canonical, given)):
+        raise LocalError(
+            f"{format_address(host, port)} belongs to a current server; both run for a while, so give another port"
+        )
     # Check the cards now, so that a dry run refuses them too, and no keys are left behind.
-    if new := [one.server(index) for index, one in enumerate(given or ()) if isinstance(one, Card)]:
+    if new := [one.server(index) for index, one in enumerate(given) if isinstance(one, Card)]:
         check_cards(replace(cluster, servers=tuple(new)), cluster.servers)
     return given or free_addresses(quorums.n, used)
 

@@ -21,6 +21,7 @@ from qunfs.cluster.file import parse, text_of
 from qunfs.cluster.lenient_toml import editable, encoded_like
 from qunfs.cluster.model import FILE_NAME, Cluster
 from qunfs.cluster.tables import is_note, usual_key
+from qunfs.net.host_port import format_address
 from qunfs.protocol.model.errors import LocalError
 
 _TOKEN: Final = re.compile(
@@ -161,7 +162,11 @@ def _remains_of(section: _TomlSection, generated: _TomlSection) -> str:
     comments = _comments_lost(attached + section.header + section.body, str(generated))
     comments += "".join(f"# {line}\n" for line in section.subtables.split("\n") if line)
     values = generated.values
-    which = f"{values['index']} at {values['host']}:{values['port']}" if "host" in values else values.get("name", "")
+    which = (
+        f"{values['index']} at {format_address(values['host'], values['port'])}"
+        if "host" in values
+        else values.get("name", "")
+    )
     label = f"{generated.name} {which}".strip()
     return detached + blank[:1] + (comments and f"\n# Comments on the removed {label}:\n{comments}\n")
 

@@ -49,6 +49,7 @@ from qunfs.host.mounts import REFUSED
 from qunfs.host.processes import raise_descriptor_limit
 from qunfs.host.systemd_notify import tell_ready
 from qunfs.host.throttle import Throttle
+from qunfs.net.host_port import format_address, format_host
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import ExportChecker
 from qunfs.nfsd.connections import DEFAULT_BOUNDS, ConnectionLimits
@@ -226,8 +227,8 @@ async def _serve(
 ) -> None:
     await _warn(request, server)
     with listen(request.host, request.port) as listener:
-        host, port = f"[{request.host}]" if ":" in request.host else request.host, listener.getsockname()[1]
-        url = f"nfs://{host}:{port}"
+        port = listener.getsockname()[1]
+        url = f"nfs://{format_address(request.host, port)}"
         record = mounts.MountRecord(
             os.getpid(), url, request.client, str(request.contents), "its standard error", time.time()
         )
@@ -289,10 +290,9 @@ def mount_command(exports: Exports, host: str, port: int, has_portmapper: bool) 
     remote = [] if address.is_loopback else [export for export in reachable if not export.network.is_loopback]
     export = (remote or list(filter(_is_for_loopback, reachable)) or every)[0]
     is_ipv6 = (export.network if host == "::" else address).version == 6
+    name = format_host(host)
     if address.is_unspecified:
         name = "HOST" if remote else "[::1]" if is_ipv6 else "127.0.0.1"
-    else:
-        name = f"[{host}]" if is_ipv6 else host
     options = f"vers=3,{'proto=tcp6' if is_ipv6 else 'tcp'},port={port},mountport={port},nosuid,nodev"
     source = shlex.quote(f"{name}:{export.path.decode(errors='replace')}")
     # Linux's client does not refresh cached names when it takes a lock.  With negative lookups cached, it would

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from qunfs.net.addresses import Address, own_addresses
+from qunfs.net.host_port import format_address
 from qunfs.protocol.model.errors import LocalError
 
 _log = logging.getLogger(__name__)
@@ -40,7 +41,7 @@ class TcpListeners:
                 raise OSError(errno.EADDRNOTAVAIL, "")
             self._add(self._wanted, when_bound)
         except OSError as error:
-            raise LocalError(f"cannot listen on {self._host}:{self.port}: {_advice(error)}") from error
+            raise LocalError(f"cannot listen on {format_address(self._host, self.port)}: {_advice(error)}") from error
 
     def follow(self, now: float) -> None:
         """Move to the addresses that the name had at the last lookup, and start the next lookup if it is due."""

@@ -34,6 +34,7 @@ from qunfs.net.addresses import Address, look_up
 from qunfs.net.connection import RECEIVE, Connection, call_back, flush_each
 from qunfs.net.dialling import Dial
 from qunfs.net.handshake import Dialled, Handshake
+from qunfs.net.host_port import format_address
 from qunfs.net.limits import DEFAULT_NETWORK_LIMITS, NetworkLimits
 from qunfs.net.listeners import TcpListeners
 from qunfs.net.tcp import Traffic
@@ -347,7 +348,7 @@ class Reactor:
             self._dial_tcp(handshake.dialled)
         else:
             peer, host, port = handshake.dialled
-            where = "its Unix socket" if handshake.local else f"{host}:{port}"
+            where = "its Unix socket" if handshake.local else format_address(host, port)
             self._queue_close(partial(self._handler.on_dial_failed, peer, f"{peer} at {where}: {reason}"))
 
     def ended(self, connection: Connection, reason: str) -> None:

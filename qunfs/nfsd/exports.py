@@ -12,6 +12,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
+from qunfs.net.host_port import is_host_name
 from qunfs.nfsd.rpc import Address
 from qunfs.objects.attributes import ID_MAX
 from qunfs.protocol.model.errors import LocalError
@@ -33,8 +34,6 @@ _BEFORE_COMMENT: Final = re.compile(r'(?:"[^"]*"?|[^"#])*')
 _WORD: Final = re.compile(r'(?:"[^"]*"|[^"\s])+')
 _OCTAL: Final = re.compile(rb"\\([0-3][0-7]{2})")
 _CLIENT: Final = re.compile(r"([^()]+)(?:\(([^()]*)\))?")
-_HOST_NAME: Final = re.compile(r"([\w-]{1,63}\.)*(?!(\d+|0x[\da-f]+)\.?$)[\w-]{1,63}\.?", re.ASCII)
-"""A host name.  The last label must not be a number, or the resolver would read a mistyped 192.0.2 as 192.0.0.2."""
 _NUMBER: Final = re.compile(r"[0-9]{1,10}")
 _IDS: Final = ("anonuid", "anongid")
 _FLAGS: Final[dict[str, dict[str, bool]]] = {
@@ -211,7 +210,7 @@ def _path(text: str) -> bytes:
 def _networks(client: str, where: str) -> list[Network]:
     if client in _FLAGS:
         raise ValueError(f"{client!r} is an option: write CLIENT({client})")
-    texts = _NAMED.get(client) or (_resolve(client, where) if _HOST_NAME.fullmatch(client) else [client])
+    texts = _NAMED.get(client) or (_resolve(client, where) if is_host_name(client) else [client])
     try:
         return [ipaddress.ip_network(text, strict=False) for text in texts]
     except ValueError:

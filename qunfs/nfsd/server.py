@@ -2,13 +2,13 @@
 
 import contextlib
 import errno
-import ipaddress
 import socket
 from collections.abc import Sequence
 from typing import Final
 
 import trio
 
+from qunfs.net.host_port import AddressError, parse_address, parse_ip
 from qunfs.nfs.service import MetadataService
 from qunfs.nfsd.access import ExportChecker
 from qunfs.nfsd.connections import DEFAULT_BOUNDS, ConnectionLimits, Connections
@@ -115,17 +115,12 @@ class NfsServer:
 
 def parse_listen(text: str) -> tuple[str, int]:
     """Parse ``ADDRESS[:PORT]``, with an IPv6 address in brackets.  Raises LocalError."""
-    host, _, port = text.rpartition(":") if ":" in text and not text.endswith("]") else (text, "", str(NFS_PORT))
     try:
-        if host.startswith("[") and host.endswith("]"):
-            host = str(ipaddress.IPv6Address(host[1:-1]))
-        else:
-            host = str(ipaddress.IPv4Address("127.0.0.1" if host.lower() == "localhost" else host))
-        if 0 <= int(port) < 1 << 16:
-            return host, int(port)
-    except ValueError:
-        pass
-    raise LocalError(f"--listen {text}: give an address and a port, such as 127.0.0.1:2049 or [::1]:2049")
+        host, port = parse_address(text, default_port=NFS_PORT)
+        return parse_ip("127.0.0.1" if host == "localhost" else host), port
+    except AddressError as error:
+        advice = "give an address and a port, such as 127.0.0.1:2049 or [::1]:2049"
+        raise AddressError(f"--listen: {error}; {advice}") from None
 
 
 def listen(host: str, port: int, kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket:

@@ -24,6 +24,7 @@ from qunfs.host import directory_tracking
 from qunfs.net.blocks import messages
 from qunfs.net.blocks.messages import GET, MORE, PUT, QUESTION, WATCH, Status, Verb
 from qunfs.net.connection import Connection
+from qunfs.net.host_port import format_address
 from qunfs.net.reactor import Reactor
 from qunfs.net.tls import Peer
 from qunfs.protocol.model.errors import LocalError, MalformedMessage
@@ -73,7 +74,7 @@ class BlockService:
                 local.mkdir(mode=0o700, exist_ok=True)
         host = self._cluster.listen_host(self._server)
         self.reactor.listen(host, mine.block_port, local)
-        log.info("block server %d listens on %s:%d", self._server, host, mine.block_port)
+        log.info("block server %d listens on %s", self._server, format_address(host, mine.block_port))
 
     def step(self) -> None:
         """Run one iteration of the event loop: poll, serve each client, and sync if that is due."""

@@ -110,7 +110,7 @@ def test_addresses_may_be_ipv6() -> None:
 
 @pytest.mark.parametrize("text", ["", "host", "host:", ":1", "host:x", "a:1,,b:1"])
 def test_wrong_addresses_are_named(text: str) -> None:
-    with pytest.raises(LocalError, match=r"--servers: .* is not HOST:PORT"):
+    with pytest.raises(LocalError, match="--servers: "):
         parse_addresses(text)
 
 

@@ -15,6 +15,7 @@ from qunfs.bench.baselines.pbft.core.state import ServiceState
 from qunfs.bench.baselines.pbft.core.tuning import Tuning
 from qunfs.cluster import Cluster, load
 from qunfs.net.connection import Connection, send_each
+from qunfs.net.host_port import format_address
 from qunfs.net.reactor import Reactor
 from qunfs.net.stop_signals import StopSignals, finish_requests_first
 from qunfs.net.tls import Peer
@@ -66,7 +67,12 @@ class PbftServer:
         # In each pair of replicas, the one with the higher index connects to the other.
         for other in range(self._server):
             self._redial[other] = 0.0
-        log.info("server %d listens on %s:%d, durability %s", self._server, mine.host, mine.port, self._durability)
+        log.info(
+            "server %d listens on %s, durability %s",
+            self._server,
+            format_address(mine.host, mine.port),
+            self._durability,
+        )
 
     def run(self) -> None:
         """Serve until SIGTERM or SIGINT.  Raises StorageError and StateDiffers."""

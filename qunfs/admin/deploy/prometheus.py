@@ -7,6 +7,7 @@ from typing import Final
 from qunfs.admin.deploy.templates import Deployment, filled
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import is_loopback
+from qunfs.net.host_port import format_address
 
 FIRST_PORT: Final = 9470
 
@@ -14,13 +15,13 @@ FIRST_PORT: Final = 9470
 def monitoring(cluster: Cluster) -> Deployment:
     """Return the Grafana dashboard, the alert rules, and a Prometheus configuration that scrapes all servers."""
     files = {name: filled(f"monitoring/{name}") for name in ("alerts.yml", "dashboard.json")}
-    hosts = [f"[{server.host}]" if ":" in server.host else server.host for server in cluster.servers]
-    targets = [f"{host}:{port}" for port, host in enumerate(hosts, FIRST_PORT)]
+    hosts = [server.host for server in cluster.servers]
+    targets = [format_address(host, port) for port, host in enumerate(hosts, FIRST_PORT)]
     is_local, upkeep_port = all(is_loopback(server.host) for server in cluster.servers), FIRST_PORT + cluster.n
-    mounts, upkeep = [], [f"{hosts[0]}:{upkeep_port}"] * is_local
+    mounts, upkeep = [], [format_address(hosts[0], upkeep_port)] * is_local
     # These are Kubernetes host names, and that deployment has NFS and upkeep Services.
     if re.fullmatch(r"qunfs-0(\..+\.svc(\..+)?)?", hosts[0]):
-        mounts, upkeep = ([f"{hosts[0].replace('0', role, 1)}:{upkeep_port}"] for role in ("nfs", "upkeep"))
+        mounts, upkeep = ([format_address(hosts[0].replace("0", role, 1), upkeep_port)] for role in ("nfs", "upkeep"))
     lists = {"targets": targets, "mounts": mounts, "upkeep": upkeep * cluster.replicates_contents}
     files["prometheus.yml"] = filled("prometheus.yml", **{name: json.dumps(one) for name, one in lists.items()})
     anywhere = "[::]:" if any(":" in host for host in hosts) else "0.0.0.0:"

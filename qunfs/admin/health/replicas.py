@@ -20,6 +20,7 @@ from qunfs.host.mounts import MountRecord
 from qunfs.host.processes import replica_pid
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
 from qunfs.net import _causes
+from qunfs.net.host_port import format_address
 from qunfs.net.reactor import TOO_MANY
 from qunfs.net.tls import UNKNOWN_CERTIFICATE
 from qunfs.objects.ids import part_of_files
@@ -183,7 +184,7 @@ class ClusterStatus:
             row = dict(one.values) if one else {}
             if one and one.clock_ahead_s is not None:
                 row["clock_ahead_s"] = one.clock_ahead_s
-            row |= {"server": server, "address": f"{address.host}:{address.port}", "pid": pid}
+            row |= {"server": server, "address": format_address(address.host, address.port), "pid": pid}
             if one is None and server in self.why:
                 row["reason"] = self.why[server]
             row["round_trip_s"] = self.round_trips_s.get(server)

@@ -1,12 +1,6 @@
 """Parse the address on which metrics are served."""
 
-import re
-from typing import Final
-
-from qunfs.protocol.model.errors import LocalError
-
-_ADDRESS: Final = re.compile(r"(?:\[([0-9A-Za-z:.%]+)\]:|([0-9A-Za-z._-]+):)?([0-9]{1,5})(\+?)")
-_PORT_MAX: Final = 65535
+from qunfs.net.host_port import PORT_MAX, AddressError, parse_address
 
 
 def parse(text: str, server: int = 0) -> tuple[str, int]:
@@ -14,10 +8,13 @@ def parse(text: str, server: int = 0) -> tuple[str, int]:
 
     A trailing ``+`` adds the replica's number ``server`` to the port, unless the port is 0.
     """
-    if match := _ADDRESS.fullmatch(text):
-        port = int(match[3])
-        if port and match[4]:
+    try:
+        host, port = parse_address(text.removesuffix("+"), default_host="127.0.0.1")
+        if port and text.endswith("+"):
             port += server
-        if port <= _PORT_MAX:
-            return match[1] or match[2] or "127.0.0.1", port
-    raise LocalError(f"{text!r} is not a metrics address: give PORT or HOST:PORT, such as 9470 or 0.0.0.0:9470")
+        if port > PORT_MAX:
+            raise AddressError(f"its port would be {port}")
+    except AddressError as error:
+        advice = "give PORT or HOST:PORT, such as 9470 or 0.0.0.0:9470"
+        raise AddressError(f"{text!r} is not a metrics address: {error}; {advice}") from None
+    return host, port

@@ -14,6 +14,7 @@ from typing import Any, Final
 from prometheus_client import CollectorRegistry, Metric, ProcessCollector, generate_latest
 
 from qunfs.host.metrics_channel import Figures
+from qunfs.net.host_port import format_address
 
 log = logging.getLogger("qunfs.metrics")
 
@@ -60,7 +61,8 @@ def serve(host: str, port: int, collect: Callable[[], Iterable[Metric]]) -> bool
         server = _Server(host, port, collect)
     except (OSError, UnicodeError) as error:
         why = getattr(error, "strerror", None) or error
-        log.warning("no metrics: cannot listen on %s:%d (%s); restart with another address for them", host, port, why)
+        where = format_address(host, port)
+        log.warning("no metrics: cannot listen on %s (%s); restart with another address for them", where, why)
         return False
     # Block signals in the new thread, because they must interrupt the main thread.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
@@ -68,7 +70,7 @@ def serve(host: str, port: int, collect: Callable[[], Iterable[Metric]]) -> bool
         threading.Thread(target=server.serve_forever, args=(None,), name="metrics", daemon=True).start()
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, before)
-    log.info("metrics at http://%s:%d/metrics", f"[{host}]" if ":" in host else host, server.server_address[1])
+    log.info("metrics at http://%s/metrics", format_address(host, server.server_address[1]))
     return True
 
 
