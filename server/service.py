@@ -3,7 +3,6 @@
 import logging
 import math
 import os
-import shlex
 import signal
 import time
 from collections.abc import Callable, Iterable, Mapping
@@ -13,6 +12,7 @@ from typing import Any, Final
 
 from qunfs import native
 from qunfs.base import garbage_collection
+from qunfs.base.formatting import quoted
 from qunfs.base.paths import sync_directory
 from qunfs.base.system_errors import explained
 from qunfs.cluster import FILE_NAME, Cluster
@@ -532,7 +532,7 @@ class Service:
             "the stored data of %d object(s) is damaged, and will be fetched from the other servers if they can "
             "supply it: check the disk, and see: qunfs status %s (objects %s%s)",
             len(damaged),
-            shlex.quote(str(self._cluster.directory)),
+            quoted(self._cluster.directory),
             ", ".join([f"{obj:016x}" for obj in damaged[:_DAMAGED_NAMED]]),
             " and more" if len(damaged) > _DAMAGED_NAMED else "",
         )
@@ -660,7 +660,7 @@ class Service:
 
 def _rebuild_command(cluster: Cluster, server: int) -> str:
     """Return the shell command that rebuilds a server from its peers."""
-    return f"qunfs rebuild {shlex.quote(str(cluster.directory))} --server {server} --from-nothing"
+    return f"qunfs rebuild {quoted(cluster.directory)} --server {server} --from-nothing"
 
 
 class _RestartState:

@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from qunfs.admin.health.status_queries import ask
+from qunfs.base.formatting import quoted
 from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.runs import Tell
 from qunfs.bench.system import GuestAccess, System, scratch_name, stop_all, temporary_directory, uninterrupted
@@ -70,7 +71,7 @@ def _durability(cluster: Cluster, client: str) -> str:
     if len(are_async) < cluster.quorums.q:
         raise LocalError(
             f"{len(are_async)} of {cluster.n} servers answer, and {cluster.quorums.q} are needed; "
-            f"see: qunfs status {cluster.directory}"
+            f"see: qunfs status {quoted(cluster.directory)}"
         )
     return "async" if Counter(are_async).most_common(1)[0][0] else "sync"
 

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import qunfs
 from qunfs import native
+from qunfs.base.formatting import quoted
 from qunfs.host.proc_files import may_trace
 
 _LIBRARIES: Final = ("cryptography", "lmdb", "msgpack", "mypy", "pyfuse3", "trio")
@@ -58,9 +59,8 @@ def versions() -> dict[str, Any]:
 
 def command() -> str:
     """Return the current command line, quoted for a shell."""
-    import shlex
 
-    return shlex.join(["qunfs", *sys.argv[1:]])
+    return quoted("qunfs", *sys.argv[1:])
 
 
 def _commit() -> str:

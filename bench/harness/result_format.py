@@ -15,6 +15,7 @@ from statistics import median
 from types import UnionType
 from typing import Any, Final
 
+from qunfs.base.formatting import quoted
 from qunfs.bench.harness import machine
 from qunfs.protocol.model.errors import LocalError
 
@@ -235,7 +236,9 @@ def read_all(
                     raise
                 on_damage(str(error))
     if not found:
-        raise LocalError(f"{directory}: no results there; make some with: qunfs bench compare --out {directory}")
+        raise LocalError(
+            f"{directory}: no results there; make some with: qunfs bench compare --out {quoted(directory)}"
+        )
     return found
 
 

@@ -3,7 +3,6 @@
 This is the rule of :mod:`qunfs.admin.health.stop_safety`.  A server whose data is out of sight counts as faulty.
 """
 
-import shlex
 import signal
 from concurrent.futures.process import ProcessPoolExecutor
 from enum import Enum
@@ -14,7 +13,7 @@ from qunfs.admin.health import proofs
 from qunfs.admin.health.replicas import has_data
 from qunfs.admin.health.view import ClusterView
 from qunfs.admin.salvage import Origin, dated, origin_of
-from qunfs.base.formatting import named
+from qunfs.base.formatting import named, quoted
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import is_loopback
 from qunfs.host.processes import log_directory
@@ -62,7 +61,7 @@ def require_rebuildable(view: ClusterView, server: int) -> None:
     # Servers that all need a rebuild must not wait for each other.
     excused = (_Fault.LIES, _Fault.DAMAGED) if server == first else ()
     others = {one: fault for one, fault in sorted(faults.items()) if one != server and fault not in excused}
-    where = shlex.quote(str(cluster.directory))
+    where = quoted(cluster.directory)
     if len(others) >= cluster.t:
         why = "; ".join(
             f"{named('server', [one for one in others if others[one] is fault])} {fault.value}"

@@ -1,6 +1,5 @@
 """Connect to the block servers and the snapshot catalog, and record the results of gc and scrub."""
 
-import shlex
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
@@ -12,7 +11,7 @@ import trio
 from qunfs.admin.health import proofs
 from qunfs.admin.health.replicas import as_suspect, of_blocks
 from qunfs.base.exception_groups import main_error
-from qunfs.base.formatting import ways_out
+from qunfs.base.formatting import quoted, ways_out
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher
 from qunfs.client.driver.client import QuClient
@@ -185,7 +184,7 @@ async def check_copies(core: QuClient, client: str, repair: bool, show: Callable
 def require_replicated(cluster: Cluster) -> None:
     """Raise LocalError unless file contents are replicated on block servers, which snapshots need."""
     if not cluster.replicates_contents:
-        where = shlex.quote(str(cluster.directory))
+        where = quoted(cluster.directory)
         raise LocalError(
             "snapshots need replicated contents, and this cluster's are local; "
             f"turn them on with: qunfs contents enable {where} && qunfs contents push {where}"

@@ -5,14 +5,13 @@ lets commands fail at once instead, before they have created or set aside anythi
 server (:mod:`qunfs.admin.health.stop_safety`), it must let a new cluster start.
 """
 
-import shlex
 import time
 from collections.abc import Sequence
 from typing import Final
 
 from qunfs.admin.health.direct_queries import status_of_others
 from qunfs.admin.health.replicas import ClusterStatus
-from qunfs.base.formatting import named
+from qunfs.base.formatting import named, quoted
 from qunfs.cluster import Cluster
 from qunfs.maintenance.scan.replica_status import StartupStage
 from qunfs.protocol.model.errors import LocalError
@@ -52,7 +51,7 @@ def require_spare(loaded: Cluster, fresh: Sequence[int], others: Sequence[int]) 
     if others:
         raise LocalError(
             f"{who} cannot start empty now: {named('server', others)} {'is' if len(others) == 1 else 'are'} down, "
-            f"starting or rebuilding, {limit}; see: qunfs status {shlex.quote(str(loaded.directory))}"
+            f"starting or rebuilding, {limit}; see: qunfs status {quoted(loaded.directory)}"
         )
     raise LocalError(
         f"{who} {'has' if len(fresh) == 1 else 'have'} no data any more, {limit}: bring the data back if "

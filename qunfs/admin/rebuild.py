@@ -1,6 +1,5 @@
 """Set a server's data aside, and help the server to rebuild."""
 
-import shlex
 from collections.abc import Callable, Collection
 from concurrent.futures.process import BrokenProcessPool, ProcessPoolExecutor
 from contextlib import suppress
@@ -17,7 +16,7 @@ from qunfs.admin.health.collect import collect_servers
 from qunfs.admin.health.replicas import lack_of_registers, progress
 from qunfs.admin.health.view import ClusterView
 from qunfs.admin.servers import start
-from qunfs.base.formatting import counted, named
+from qunfs.base.formatting import counted, named, quoted
 from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
 from qunfs.host import disks, processes, serve_options, systemd_units
@@ -162,7 +161,7 @@ async def _lacking(core: QuClient, servers: list[int], objects: list[int]) -> li
 
 def _after_failed_repair(view: ClusterView, server: int, lacking: Collection[int]) -> str:
     """Return the remedy for a repair that does not advance.  ``lacking`` are the peers that lack the objects too."""
-    cluster, where = view.cluster, shlex.quote(str(view.cluster.directory))
+    cluster, where = view.cluster, quoted(view.cluster.directory)
     ready = view.status.those(lambda one: one.is_ready)
     absent = [other for other in range(cluster.n) if other != server and other not in ready]
     found = stop_safety.obstacles(view, stop_safety.Action.REBUILD, server)

@@ -6,7 +6,6 @@ can resume after a crash at any point.  See docs/internals/resize.md.
 
 import fcntl
 import os
-import shlex
 import shutil
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
@@ -25,7 +24,7 @@ from qunfs.admin.membership_changes import reload_replicas
 from qunfs.admin.servers import running_here, start
 from qunfs.admin.session import OBJECTS_KEPT
 from qunfs.base.exception_groups import main_error
-from qunfs.base.formatting import named
+from qunfs.base.formatting import named, quoted
 from qunfs.base.paths import is_mount_point, remove_unless_mounted, sync_directory
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.blocks.encryption import ContentsCipher
@@ -457,7 +456,7 @@ class ResizeReadiness:
     def steps(self) -> Iterator[str]:
         """Yield the operator's steps that must precede closing the old servers to clients, each with its machine."""
         cluster = self.old.cluster
-        where, file = shlex.quote(str(cluster.directory)), cluster.directory / FILE_NAME
+        where, file = quoted(cluster.directory), cluster.directory / FILE_NAME
         with_card = [server for server in self.new.silent() if self.new.cluster.servers[server].has_card]
         accept = "qunfs accept REMOTE_DIR FILE"
         install = accept if cluster.uses_cards else "qunfs reload REMOTE_DIR"

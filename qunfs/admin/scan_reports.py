@@ -7,7 +7,6 @@ register on the replicas would disclose the paths to every client.
 
 import json
 import secrets
-import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -15,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from qunfs.admin.health.status_queries import ANSWER_SECONDS_MAX, with_client
 from qunfs.base._steps import Do, Step, note
-from qunfs.base.formatting import counted
+from qunfs.base.formatting import counted, quoted
 from qunfs.base.paths import creating, give_to_owner, make_folder, read_small, replacing
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.timeouts import move_on_if_stalled
@@ -89,7 +88,7 @@ def _littering_lines(cluster: Cluster, litter: Mapping[int, int], word: Callable
     """Return two report lines for each client that abandons updates on many object ids: problem and remedy."""
     lines = []
     for one in litter_objects(cluster, litter):
-        remove = Step(Do.REMOVE_CLIENT, "or:", argument=shlex.quote(str(one["name"])), joint=", ")
+        remove = Step(Do.REMOVE_CLIENT, "or:", argument=quoted(str(one["name"])), joint=", ")
         lines.append(f"client {one['name']} has abandoned {one['objects']:,} unused ids; replicas limit that")
         lines.append(f"  {word(note('fix the program that uses this name'), remove)}")
     return lines

@@ -3,7 +3,6 @@
 import fcntl
 import logging
 import os
-import shlex
 import signal
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -14,7 +13,7 @@ from qunfs.admin.empty_start import require_may_start_empty
 from qunfs.admin.health.replicas import has_data
 from qunfs.admin.metrics import address
 from qunfs.admin.server_groups import check_groups
-from qunfs.base.formatting import named
+from qunfs.base.formatting import named, quoted
 from qunfs.base.own_code import python_command
 from qunfs.base.paths import give_to_owner, is_root_visiting, open_log
 from qunfs.cluster import Cluster
@@ -112,7 +111,7 @@ def has_lost_data(directory: Path, server: int) -> str:
     """Return the warning for a replica that :func:`start` has found to have lost its data."""
     return (
         f"server {server} has no data any more and is rebuilt from the others; stop no other server until this ends: "
-        f"qunfs rebuild {shlex.quote(str(directory))} --server {server}"
+        f"qunfs rebuild {quoted(directory)} --server {server}"
     )
 
 

@@ -1,7 +1,6 @@
 """Client sessions for commands and daemons: wait for a quorum at the start, and stop on a signal."""
 
 import secrets
-import shlex
 import signal
 import time
 from collections.abc import Awaitable, Callable
@@ -11,6 +10,7 @@ import trio
 
 from qunfs.admin.health import proofs
 from qunfs.base._causes import WAITING
+from qunfs.base.formatting import quoted
 from qunfs.client.driver.client import QuClient, open_client
 from qunfs.cluster import Cluster, fork_check
 from qunfs.cluster.credentials import credentials_of
@@ -96,7 +96,7 @@ def _diagnosis(core: QuClient, briefly: bool = False) -> str:
 
     ``briefly`` leaves out why each server is missing.
     """
-    cluster, where = core.cluster, shlex.quote(str(core.cluster.directory))
+    cluster, where = core.cluster, quoted(core.cluster.directory)
     here = [server for server in core.unreached() if cluster.is_here(server) and cluster.has_keys(server)]
     stopped = [server for server in here if replica_pid(cluster, server) is None]
     if len(stopped) == cluster.n:

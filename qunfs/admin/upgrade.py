@@ -4,7 +4,6 @@ Replicas may lie about themselves and about clients.  A lying replica can delay 
 but it can neither hide an old client nor invent one.
 """
 
-import shlex
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
@@ -17,7 +16,7 @@ from qunfs.admin.health.replicas import OTHER_RELEASE, ClusterStatus, is_upgradi
 from qunfs.admin.health.view import ClusterView
 from qunfs.admin.membership_changes import require_newest_of
 from qunfs.admin.servers import of_this_machine, running_here, start
-from qunfs.base.formatting import named, size
+from qunfs.base.formatting import named, quoted, size
 from qunfs.client.driver.base import REDIAL_MAX_S
 from qunfs.cluster import Cluster
 from qunfs.host import disks, processes, serve_options, systemd_units
@@ -161,7 +160,7 @@ class RollingRestart:
         warn: Callable[[str], None],
     ) -> None:
         self._cluster, self._client, self._seconds, self._show, self._warn = cluster, client, seconds, show, warn
-        self._directory = shlex.quote(str(cluster.directory))
+        self._directory = quoted(cluster.directory)
 
     def servers_here(self, wanted: Sequence[int]) -> list[int]:
         """Return the ``wanted`` servers, or all on this machine.  Raises LocalError if one cannot be restarted here."""

@@ -2,11 +2,12 @@
 
 # ruff: noqa: PIE796 - Do gives each member a value of its own
 
-import shlex
 from collections.abc import Iterable
 from enum import Enum
 from pathlib import Path
 from typing import NamedTuple
+
+from qunfs.base.formatting import quoted
 
 
 class Do(Enum):
@@ -101,7 +102,7 @@ def without_admin(steps: Steps) -> Steps:
 
 def text_of(steps: Steps, directory: Path | str = "DIR", dump: str = "FILE") -> str:
     """Return the text of a remedy for the cluster in ``directory``.  ``dump`` names the file that a dump writes."""
-    text, where = "", shlex.quote(str(directory))
+    text, where = "", quoted(directory)
     for step in steps:
         server = "I" if step.server is None else step.server
         command = step.action.command.format(directory=where, server=server, argument=step.argument, dump=dump)

@@ -1,10 +1,11 @@
-"""Format numbers, lists, times and errors for messages to the user."""
+"""Format numbers, lists, times, errors and commands for messages to the user."""
 
 import errno
+import os
 import shlex
 import time
 from collections.abc import Sequence
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Final
 
 from qunfs.base.system_errors import explained
@@ -35,7 +36,7 @@ def counted(number: int, noun: str) -> str:
 
 def ways_out(directory: Path) -> str:
     """Return advice, with the command to run, for when too few replicas of a cluster reply."""
-    where = shlex.quote(str(directory))
+    where = quoted(directory)
     return f"qunfs status names the cause; to start what does not run: qunfs up {where}"
 
 
@@ -56,5 +57,23 @@ def moment_text(nanoseconds: int) -> str:
 
 
 def plain(text: str) -> str:
-    """Escape the unprintable characters in untrusted text, so that it is safe to print on a terminal."""
+    """Escape the unprintable characters in a line of text, so that it is safe for a terminal or a log."""
     return "".join(character if character.isprintable() else repr(character)[1:-1] for character in text)
+
+
+def quoted(*words: str | PurePath) -> str:
+    """Return a suggested command, or some of its words, as text that a shell reads back as these words.
+
+    The result is printable, so :func:`plain` does not change its meaning.
+    """
+    return " ".join(map(_quoted_word, words))
+
+
+def _quoted_word(word: str | PurePath) -> str:
+    text = str(word)
+    if isinstance(word, PurePath) and text.startswith("-"):
+        text = f"./{text}"  # Otherwise the command would take it for an option.
+    if text.isprintable():
+        return shlex.quote(text)
+    escaped = (chr(byte) if 32 <= byte < 127 and byte not in b"\\'" else f"\\{byte:03o}" for byte in os.fsencode(text))
+    return f"$'{''.join(escaped)}'"

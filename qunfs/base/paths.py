@@ -4,7 +4,6 @@ import contextlib
 import errno
 import os
 import re
-import shlex
 import shutil
 import stat
 from collections.abc import Iterator
@@ -12,6 +11,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from qunfs.base._steps import Do, Step, remedy_of
+from qunfs.base.formatting import quoted
 from qunfs.protocol.model.errors import LocalError
 
 SMALL_BYTES_MAX: Final = 1 << 20
@@ -113,7 +113,7 @@ def _set_file_system_ids(uid: int, gid: int) -> None:
 
 def chown_remedy(folder: Path, uid: int) -> str:
     """Return the advice for a user's folder in which root has left files."""
-    return f"if root has used the folder, give it back: sudo chown -R {uid} {shlex.quote(os.path.realpath(folder))}"
+    return f"if root has used the folder, give it back: sudo chown -R {uid} {quoted(os.path.realpath(folder))}"
 
 
 def make_folder(path: Path) -> None:

@@ -1,12 +1,12 @@
 """``qunfs accept``: review and install a cluster.toml from another machine."""
 
-import shlex
 import sys
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from qunfs.base.formatting import quoted
 from qunfs.cli.config_changes import RECONNECT_SECONDS, take_over
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import ClusterDirectory
@@ -57,7 +57,7 @@ def accept(
             start(one, [server], RollingRestart(one, None, 0.0, say, say).stop(server), lambda _: None, say)
         running = take_over(one, RECONNECT_SECONDS)
         if any(one.has_keys(server) and server not in running for server in range(one.n)):
-            say(f"next: qunfs up {shlex.quote(str(directory))}")
+            say(f"next: qunfs up {quoted(directory)}")
     fork_check.remember(cluster)
 
 

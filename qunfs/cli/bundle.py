@@ -1,12 +1,12 @@
 """``qunfs bundle``: pack cluster.toml and another machine's keys into a tar archive."""
 
-import shlex
 import sys
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from qunfs.base.formatting import quoted
 from qunfs.cli.options import ClusterDirectory
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
@@ -56,6 +56,6 @@ def bundle(
         return
     path = output or Path("-".join([cluster.directory.name, *who]).replace(" ", "-") + ".tar")
     bundling.write(path, packed)
-    name, there = shlex.quote(path.name), shlex.quote(cluster.directory.name)
+    name, there = quoted(path.name), quoted(cluster.directory.name)
     say(f"{path}: cluster.toml, version {cluster.version}, with the keys of {', '.join(who)}; keep it secret")
     say(f"there: mkdir -p {there} && tar -xf {name} -C {there}; if replicas run there already: qunfs reload {there}")

@@ -1,11 +1,11 @@
 """``qunfs card``: create a server's keys on its own machine."""
 
-import shlex
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from qunfs.base.formatting import quoted
 from qunfs.cli.init import address_or_card
 from qunfs.cli.options import cluster_directory
 from qunfs.cli.output import say
@@ -47,4 +47,4 @@ def card(
         where = error.filename or directory
         raise LocalError(f"{where}: {error.strerror}; choose a directory that you can write to") from error
     print(created.text(), end="", flush=True)
-    say(f"send this card to whoever writes cluster.toml; then: qunfs accept {shlex.quote(str(directory))} FILE")
+    say(f"send this card to whoever writes cluster.toml; then: qunfs accept {quoted(directory)} FILE")

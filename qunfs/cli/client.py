@@ -1,14 +1,13 @@
 """``qunfs client``: list, add and remove clients, rotate their keys and set their quotas."""
 
 import json
-import shlex
 from enum import StrEnum
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from qunfs.base.formatting import plain
+from qunfs.base.formatting import plain, quoted
 from qunfs.base.quantities import parse_size
 from qunfs.cli.config_changes import RECONNECT_SECONDS, await_clients, directory_and, take_over, tell_others
 from qunfs.cli.confirmation import Yes, confirm
@@ -172,7 +171,7 @@ def add(
     _apply_change(cluster, f"client {name} is added")
     if is_keeper(cluster.client(name)):
         say(f"{name} is an admin client, which can read, change and delete every file; see --help for restrictions")
-    where = shlex.quote(str(directory))
+    where = quoted(directory)
     say(f"next: qunfs mount {where} M --client {name}; for another machine: qunfs bundle {where} --client {name}")
 
 
@@ -222,7 +221,7 @@ def remove(first: First, second: Second = None, yes: Yes = False) -> None:
         )
     for record in mounts.records(cluster):
         if record.client == name:
-            end = f"qunfs umount -z {shlex.quote(record.mountpoint)}"
+            end = f"qunfs umount -z {quoted(record.mountpoint)}"
             if record.nfs_clients is not None:
                 end = f"kill {record.pid}"
             say(f"{record.is_still} as {name} and waits for ever; end it: {end}")

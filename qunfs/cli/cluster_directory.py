@@ -1,7 +1,6 @@
 """Refuse or resolve a mount point that was given in place of a cluster's directory."""
 
 import os
-import shlex
 import threading
 from contextlib import suppress
 from pathlib import Path
@@ -9,6 +8,7 @@ from typing import Final
 
 from qunfs import cluster
 from qunfs.admin.mounts import cluster_of, mount_of
+from qunfs.base.formatting import quoted
 from qunfs.cli.output import note_typed
 from qunfs.host import mount_daemons
 from qunfs.host.mount_table import Mount
@@ -43,7 +43,7 @@ def resolved(directory: Path, *, takes_mount: bool) -> Path:
         note_typed(source)  # The commands that remedies suggest need the cluster's directory.
         return source
     else:
-        advice = f"give its cluster's directory instead: {shlex.quote(str(source))}"
+        advice = f"give its cluster's directory instead: {quoted(source)}"
     what = "a qunfs mount point" if place.mounted_here else f"inside the qunfs mount {mount.point}"
     state = ", which does not answer" if found is None else ""
     raise LocalError(f"{directory} is {what}{state}; {advice}")

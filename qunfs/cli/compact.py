@@ -1,13 +1,12 @@
 """``qunfs compact``: make the replicas release unused disk space now."""
 
 import json
-import shlex
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from qunfs.base.formatting import counted, named, size
+from qunfs.base.formatting import counted, named, quoted, size
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, duration_option, finite
 from qunfs.cli.progress import finished, working
 from qunfs.cli.text_layout import columns, tell
@@ -73,7 +72,7 @@ def _print_outcome(cluster: "Cluster", outcome: dict[str, Any]) -> None:
     if outcome["objects_waiting"]:
         _print_pending_tombstones(cluster, outcome, [row["server"] for row in left])
     if cluster.replicates_contents:
-        tell(f"blocks are not counted here; to free theirs: qunfs contents gc {shlex.quote(str(cluster.directory))}")
+        tell(f"blocks are not counted here; to free theirs: qunfs contents gc {quoted(cluster.directory)}")
 
 
 def _print_pending_tombstones(cluster: "Cluster", outcome: dict[str, Any], left: Sequence[int]) -> None:

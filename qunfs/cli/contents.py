@@ -1,12 +1,12 @@
 """``qunfs contents``: enable and maintain the replication of file contents on block servers."""
 
 import math
-import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from qunfs.base.formatting import quoted
 from qunfs.base.quantities import parse_duration
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.enable_contents import enable
@@ -237,7 +237,7 @@ def _load_replicated(
 
     cluster = load(directory)
     if not cluster.replicates_contents:
-        raise LocalError(f"this cluster's contents are local; see: qunfs contents enable {shlex.quote(str(directory))}")
+        raise LocalError(f"this cluster's contents are local; see: qunfs contents enable {quoted(directory)}")
     if may_be_confined and (own := cluster.client(client)).volume and (own.rights == "rw" or not changes):
         return cluster, own.name
     return cluster, superuser_of(cluster, client, changes).name

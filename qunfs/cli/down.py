@@ -1,8 +1,6 @@
 """``qunfs down``: stop the replicas."""
 
-import shlex
-
-from qunfs.base.formatting import counted
+from qunfs.base.formatting import counted, quoted
 from qunfs.cli.options import ClusterDirectory
 from qunfs.cli.output import say
 
@@ -40,4 +38,4 @@ def down(directory: ClusterDirectory) -> None:
     killed = [str(server) for server, needed_kill in stopped.items() if needed_kill]
     say(f"{counted(len(stopped), 'replica')} stopped" + (f"; SIGKILL needed for {', '.join(killed)}" if killed else ""))
     for record in mounts.records(cluster):
-        say(f"{record.is_still}; its operations wait until: qunfs up {shlex.quote(str(directory))}")
+        say(f"{record.is_still}; its operations wait until: qunfs up {quoted(directory)}")

@@ -1,11 +1,11 @@
 """``qunfs contents enable``: make an existing cluster store file contents on its servers."""
 
-import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from qunfs.base.formatting import quoted
 from qunfs.cli.options import ClusterDirectory
 from qunfs.cli.output import say
 
@@ -39,7 +39,7 @@ def enable(
 
     require_newest(directory)
     cluster = config_updates.enable_contents(directory, key)
-    where = shlex.quote(str(directory))
+    where = quoted(directory)
     tell_of_contents(cluster)
     running = take_over(cluster)
     require_running(cluster, running)

@@ -1,14 +1,13 @@
 """``qunfs init``: create a cluster's configuration and keys."""
 
 import os
-import shlex
 from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from qunfs.base.formatting import counted
+from qunfs.base.formatting import counted, quoted
 from qunfs.cli.config_changes import tell_to_accept
 from qunfs.cli.enable_contents import tell_of_contents
 from qunfs.cli.output import note_typed, say
@@ -92,14 +91,14 @@ def init(
         say(f"file contents stay with their writer, in {where}, and are lost with it; see --contents replicated")
     for warning in (*loopback_warnings(made, named_like_this_machine(made)), *made.times.warnings()):
         say(warning)
-    quoted = shlex.quote(str(directory))
     elsewhere = [server.index for server in made.servers if not made.is_here(server.index)]
     if made.uses_cards:
         tell_to_accept(made, "; then: qunfs up REMOTE_DIR")
     if bundled := [server for server in elsewhere if not made.servers[server].has_card]:
-        say(f"next, for each server on another machine: qunfs bundle {quoted} --server {bundled[0]}; there: qunfs up")
+        bundle = f"qunfs bundle {quoted(directory)} --server {bundled[0]}"
+        say(f"next, for each server on another machine: {bundle}; there: qunfs up")
     if len(elsewhere) < made.n:
-        say(f"next: qunfs up {quoted}")
+        say(f"next: qunfs up {quoted(directory)}")
 
 
 def parse_addresses(text: str) -> list[tuple[str, int]]:

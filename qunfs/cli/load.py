@@ -1,6 +1,5 @@
 """``qunfs load``: restore a file system's metadata from a dump."""
 
-import shlex
 import sys
 from functools import partial
 from pathlib import Path
@@ -8,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from qunfs.base.formatting import counted
+from qunfs.base.formatting import counted, quoted
 from qunfs.cli.options import ClientName, ClusterDirectory, Wait
 from qunfs.cli.output import say
 from qunfs.cli.progress import finished, working
@@ -74,7 +73,7 @@ def load(
             _allow_objects(directory, False)
     dump_reports.tell_counts(end.directories, end.files, end.names, end.own_objects, registers.loaded)
     if end.replicated:
-        where = shlex.quote(str(directory))
+        where = quoted(directory)
         if not cluster.replicates_contents:
             say(
                 f"replicated contents need their key: qunfs contents enable {where} --key OLD/clients/NAME/contents.key"

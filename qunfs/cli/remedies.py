@@ -4,7 +4,6 @@ This is for text only.  JSON and ``status --check`` keep every problem, with a m
 """
 
 import os
-import shlex
 import time
 from dataclasses import replace
 from typing import Final
@@ -17,6 +16,7 @@ from qunfs.admin.health.view import ClusterView
 from qunfs.admin.servers import upkeep_pid
 from qunfs.admin.upgrade import RunningReleases, next_step
 from qunfs.base._steps import OR, Do, Step, Steps, actions_of, note
+from qunfs.base.formatting import quoted
 from qunfs.host import processes, systemd_units, thread_status
 from qunfs.net.blocks.messages import Status
 from qunfs.net.version_negotiation import RELEASE
@@ -98,7 +98,7 @@ def _specific_steps(view: ClusterView, one: Problem) -> Steps:
             return intruder, Step(Do.FROM_NOTHING, f"otherwise check its disk, and {run}")
         case Code.DISK_FULL | Code.DISK_SPACE_LOW if is_here:
             data = cluster.data_directory(server).resolve()
-            disk = shlex.quote(str(next(filter(os.path.ismount, (data, *data.parents)))))
+            disk = quoted(next(filter(os.path.ismount, (data, *data.parents))))
             usage = Step(Do.SHOW_USAGE, "to see what fills it:", argument=disk)
             return note("free space on its disk, but keep its files"), usage
         case Code.BLOCKS_LOST if processes.server_log(cluster, server).exists():
@@ -112,7 +112,7 @@ def _specific_steps(view: ClusterView, one: Problem) -> Steps:
         case Code.UPKEEP_LATE | Code.SNAPSHOT_MISSED if Do.UPKEEP in actions and has_upkeep_exited(view):
             return note("upkeep has exited"), Step(Do.UP, "start it:")
         case Code.UPGRADE_UNFINISHED if not view.status.silent():
-            where = shlex.quote(str(cluster.directory))
+            where = quoted(cluster.directory)
             return (Step(Do.CONTINUE_UPGRADE, next_step(RunningReleases(view.status), RELEASE, where)),)
         case Code.RESIZE_RUNNING:
             return (Step(Do.RESIZE, "continue it on its machine:", "qunfs resize has exited"),)
@@ -121,7 +121,7 @@ def _specific_steps(view: ClusterView, one: Problem) -> Steps:
             record = next(record for record, command in view.killed_mounts if command == unmount.argument)
             if record.contents != str(cluster.contents_directory(record.client)):
                 return (unmount._replace(words="unmount it, and then mount it as before:"),)
-            mount = Step(Do.MOUNT, argument=f"{shlex.quote(record.mountpoint)} --client {record.client}")
+            mount = Step(Do.MOUNT, argument=f"{quoted(record.mountpoint)} --client {record.client}")
             return unmount._replace(words="mount it again, adding any -o options that it had:"), mount
     return one._steps
 

@@ -1,14 +1,13 @@
 """``qunfs resize``: change how many faults a running cluster tolerates, or move it to other servers."""
 
 import os
-import shlex
 import shutil
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from qunfs.base.formatting import size
+from qunfs.base.formatting import quoted, size
 from qunfs.cli.config_changes import tell_to_accept
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.init import parse_addresses
@@ -116,7 +115,7 @@ def resize(
             if has_other_disks:
                 folders = cluster.sets()[-1].server_directory(0)
                 say(f"the old servers have their data on other disks; give the new ones theirs, as in {folders}/blocks")
-                say(f"then run: qunfs resize {shlex.quote(str(cluster.directory))}")
+                say(f"then run: qunfs resize {quoted(cluster.directory)}")
                 raise typer.Exit(EXIT_WAITING)
     if dry_run:
         say("nothing has changed, since this is a dry run")
@@ -249,7 +248,7 @@ def _run(run: "ResizeRun", cluster: "Cluster", line: ProgressLine) -> "Cluster":
     from qunfs.base.exception_groups import main_error
     from qunfs.cli.progress import not_done
 
-    again = f"qunfs resize {shlex.quote(str(cluster.directory))}"
+    again = f"qunfs resize {quoted(cluster.directory)}"
     try:
         return run.run()
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
@@ -287,7 +286,7 @@ def _report_end(before: "Cluster", ended: "Cluster", run: "ResizeRun") -> None:
     if before.uses_cards:
         tell_to_accept(ended)
     if has_switched:
-        folders, where = _folders(old), shlex.quote(str(ended.directory))
+        folders, where = _folders(old), quoted(ended.directory)
         if run.is_unchecked:
             say(f"snapshots may lack blocks, so keep {folders}, and run: qunfs contents scrub {where} --quick")
         else:
@@ -306,7 +305,7 @@ def _restart_under_usual_units(ended: "Cluster", client: str | None) -> None:
     from qunfs.admin.servers import running_here
     from qunfs.admin.upgrade import RollingRestart
 
-    where = shlex.quote(str(ended.directory))
+    where = quoted(ended.directory)
     later = f"to move the new servers to their usual units, run as root: qunfs upgrade {where} --restart"
     running = running_here(ended)
     if os.geteuid() != 0 or len(running) < ended.n:  # Servers on other machines need the final cluster.toml first.

@@ -1,13 +1,13 @@
 """``qunfs snapshot``: manage snapshots, which no client can delete, and restore files from them."""
 
 import re
-import shlex
 import time
 from collections.abc import Callable
 from typing import Annotated, Final, TypeVar
 
 import typer
 
+from qunfs.base.formatting import quoted
 from qunfs.base.quantities import parse_period
 from qunfs.base.time_parser import parse_time
 from qunfs.cli.confirmation import Yes, confirm
@@ -342,7 +342,7 @@ def drop(
     require_newest(directory)
     confirm("this deletes those snapshots for good", "to only list them, add --dry-run", yes)
     clocks_ns = work.prepare_drop(cluster, client, wait, going or []) if oldest else ()
-    cluster, where = config_updates.drop_snapshots(directory, time_s, clocks_ns), shlex.quote(str(directory))
+    cluster, where = config_updates.drop_snapshots(directory, time_s, clocks_ns), quoted(directory)
     tell_others(cluster, take_over(cluster))
     say(f"when all servers have the file, pin the other snapshots anew: qunfs contents scrub {where} --quick")
     say(f"then gc frees the space after its grace period; to free it at once see: qunfs contents gc {where} --help")

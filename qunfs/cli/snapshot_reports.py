@@ -2,14 +2,13 @@
 
 import json
 import os
-import shlex
 import sys
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 from typing import Any, Final
 
-from qunfs.base.formatting import counted, moment_text, size
+from qunfs.base.formatting import counted, moment_text, quoted, size
 from qunfs.cli.contents_reports import naming_once
 from qunfs.cli.output import as_typed, say, say_verbatim
 from qunfs.cli.text_layout import columns, tell
@@ -138,7 +137,7 @@ def tell_restored(snapshot: Snapshot, done: RestoreResult, is_in_place: bool, dr
     for path in done.volumes:
         say_verbatim(
             f"the volume {path} has a new id; for each client that is still confined to the old one, run: "
-            f"{as_typed('qunfs client add DIR')} NAME --volume {shlex.quote(path)}"
+            f"{as_typed('qunfs client add DIR')} NAME --volume {quoted(path)}"
         )
     for path, why in list(done.reasons.items())[:_REASONS_SHOWN]:
         print(f"{path}: {why}")

@@ -1,12 +1,12 @@
 """``qunfs upgrade``: perform a rolling upgrade of a running cluster."""
 
 import json
-import shlex
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from qunfs.base.formatting import quoted
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, duration_option, finite
 from qunfs.cli.output import ProgressLine, say
@@ -103,7 +103,7 @@ def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
         RunningReleases(now.status),
         stop_safety.describe(stop_safety.obstacles(now, stop_safety.Action.STOP)) or None,
     )
-    report, step = releases.as_object(), next_step(releases, RELEASE, shlex.quote(str(cluster.directory)))
+    report, step = releases.as_object(), next_step(releases, RELEASE, quoted(cluster.directory))
     if as_json:
         report |= {"release": RELEASE, "newest_protocol": PROTOCOL, "may_stop": obstacle is None}
         print(json.dumps(report | {"why_not": obstacle, "next_step": step}, indent=2))
@@ -141,7 +141,7 @@ def _restart(
         say(f"server {server} is back with {RELEASE} ({place} of {len(servers)})")
     if not wanted:
         restart_upkeep(cluster)
-    say(f"the next step is shown by: qunfs upgrade {shlex.quote(str(cluster.directory))}")
+    say(f"the next step is shown by: qunfs upgrade {quoted(cluster.directory)}")
 
 
 def _finish(cluster: "Cluster", client: str | None, force: bool, yes: bool) -> None:
@@ -174,4 +174,4 @@ def _tell_to_start(finished: "Cluster") -> None:
         tell_to_accept(finished)
     else:
         say(f"bring {finished.directory / 'cluster.toml'} to the other machines of the cluster, if it has any")
-    say(f"then start the servers, on each of their machines: qunfs up {shlex.quote(str(finished.directory))}")
+    say(f"then start the servers, on each of their machines: qunfs up {quoted(finished.directory)}")

@@ -10,13 +10,13 @@ A function that cannot make its change raises LocalError, and has then changed n
 
 import contextlib
 import os
-import shlex
 import shutil
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+from qunfs.base.formatting import quoted
 from qunfs.base.paths import give_to_owner, sync_directory
 from qunfs.cluster import cards, fork_check, keys
 from qunfs.cluster.cluster_creation import check_cards, check_name, checked_address, common_name
@@ -229,7 +229,7 @@ def rotate_server(
             with installing_cards(changed):
                 return commit(cluster, servers=changed.servers)
         if address is None and old.has_card and not cluster.has_keys(server):
-            where = shlex.quote(format_address(host, port))
+            where = quoted(format_address(host, port))
             raise LocalError(
                 f"server {server} makes its own keys; run there: qunfs card REMOTE_DIR {where} >FILE, and give "
                 f"--address FILE; or, to make its keys here, give --address {where}"

@@ -7,10 +7,10 @@ persists.
 
 import logging
 import os
-import shlex
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.formatting import quoted
 from qunfs.base.paths import sync_directory
 from qunfs.cluster import keys
 from qunfs.cluster.config_diff import changes
@@ -73,7 +73,7 @@ def require_follows(new: Cluster, old: Cluster, kept: Path | None = None) -> Non
         f"{new.directory / FILE_NAME}: {what} that this machine has accepted{differs and f': it {differs}'}. "
         + ("If you have edited it, increment its version. Else put" if is_edited else "Put")
         + f" the newest file back{f' (a copy is {kept})' if kept else ''} and make your change there; "
-        f"or keep this one with: qunfs reload {shlex.quote(str(new.directory))} --force"
+        f"or keep this one with: qunfs reload {quoted(new.directory)} --force"
     )
 
 

@@ -11,6 +11,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Final, Literal
 
+from qunfs.base.formatting import quoted
 from qunfs.base.paths import SMALL_BYTES_MAX, read_small
 from qunfs.cluster import origin
 from qunfs.cluster.snapshots import NO_SNAPSHOTS, Snapshots
@@ -531,7 +532,7 @@ def _read_private(path: Path, may_be_pipe: bool = False) -> str:
     """Return a private file's text.  Raises LocalError if it is missing or accessible to other users."""
     try:
         if path.stat().st_mode & 0o077:
-            raise LocalError(f"{path}: open to other users; run: chmod 600 {path}")
+            raise LocalError(f"{path}: open to other users; run: chmod 600 {quoted(path)}")
         if may_be_pipe and path.is_fifo():
             with path.open("rb") as pipe:
                 return pipe.read(SMALL_BYTES_MAX).decode("ascii")

@@ -8,13 +8,13 @@ has been moved or restored otherwise.  Bundles have no record.
 
 import json
 import os
-import shlex
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from qunfs.base.formatting import quoted
 from qunfs.base.open_files import open_files
 from qunfs.base.paths import read_small
 from qunfs.cluster import keys
@@ -47,10 +47,10 @@ def require_original(toml: Path) -> None:
         return
     for other in chain([Path(recorded.path)], _directories_in_use()):
         if _is_source(other, recorded, directory) and os.path.exists(other / toml.name):
-            retire = shlex.join(["mv", str(other / toml.name), str(other / f"{toml.name}.retired")])
+            retire = quoted("mv", other / toml.name, other / f"{toml.name}.retired")
             raise IsCopy(
                 f"{directory} is a copy of {other}, and would act on the same servers; for a trial, load a dump into a "
-                f"new cluster; to use it in place of the original: qunfs down {shlex.quote(str(other))} && {retire}"
+                f"new cluster; to use it in place of the original: qunfs down {quoted(other)} && {retire}"
             )
     # If both differ, this may be a copy whose original has moved and is stopped, so the evidence must stay.
     if _is_at_path(recorded, directory) or _has_inode(recorded, directory):

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from qunfs.base.formatting import quoted
 from qunfs.base.own_code import is_installed_below
 from qunfs.base.paths import absolute
 from qunfs.cluster import Cluster, load
@@ -90,7 +91,7 @@ def _require_directory(mountpoint: Path) -> None:
     try:
         status = mountpoint.stat()
     except (FileNotFoundError, NotADirectoryError) as error:
-        raise LocalError(f"{mountpoint}: no such directory; make it with: mkdir -p {mountpoint}") from error
+        raise LocalError(f"{mountpoint}: no such directory; make it with: mkdir -p {quoted(mountpoint)}") from error
     except OSError as error:  # The path is inside a dead mount, or this user lacks permission.
         raise LocalError(f"{mountpoint}: {error.strerror}; choose another place") from error
     if not stat.S_ISDIR(status.st_mode):

@@ -7,7 +7,6 @@ import logging
 import os
 import resource
 import secrets
-import shlex
 import signal
 import time
 from collections.abc import Awaitable, Callable
@@ -21,6 +20,7 @@ from blake3 import blake3
 
 from qunfs.admin.health.status_queries import correct_clock
 from qunfs.base import garbage_collection
+from qunfs.base.formatting import quoted
 from qunfs.client.blocks.client import BlockClient
 from qunfs.client.delegation.caching_client import Mode
 from qunfs.client.driver.holder import HISTORIES_KEPT, LeaseHoldingClient
@@ -294,7 +294,7 @@ def mount_command(exports: Exports, host: str, port: int, has_portmapper: bool) 
     if address.is_unspecified:
         name = "HOST" if remote else "[::1]" if is_ipv6 else "127.0.0.1"
     options = f"vers=3,{'proto=tcp6' if is_ipv6 else 'tcp'},port={port},mountport={port},nosuid,nodev"
-    source = shlex.quote(f"{name}:{export.path.decode(errors='replace')}")
+    source = quoted(f"{name}:{os.fsdecode(export.path)}")
     # Linux's client does not refresh cached names when it takes a lock.  With negative lookups cached, it would
     # overlook the journal file that a crashed lock holder has left.
     locks = "lookupcache=positive" if has_portmapper and remote else "nolock"

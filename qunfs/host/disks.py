@@ -8,12 +8,12 @@ have been moved or rebuilt there.  Either way it can be the server's only curren
 """
 
 import os
-import shlex
 from contextlib import suppress
 from pathlib import Path
 from typing import cast
 
 from qunfs.base._steps import Do, Remedy, Step, remedy_of
+from qunfs.base.formatting import quoted
 from qunfs.base.paths import creating, is_mount_point, read_small, replacing, require_link_target, sync_directory
 from qunfs.cluster import Cluster
 from qunfs.protocol.model.errors import LocalError
@@ -49,7 +49,7 @@ def why_missing(cluster: Cluster, directory: Path, *, empty: bool = False) -> Re
             return Remedy()
     markers = [str(_marker(one)) for one in (home / "data", home / "blocks") if _bare_mount_point(one) == bare]
     missing = f"no disk is mounted at {bare}{'' if bare == directory else f', for {directory}'}: mount it"
-    gone, remove = "it is gone for good or its files were moved here", f"rm -f {shlex.join(markers)}"
+    gone, remove = "it is gone for good or its files were moved here", f"rm -f {quoted(*markers)}"
     return remedy_of(Step(Do.MOUNT_DISK, missing), Step(Do.GIVE_UP_DISK, "give it up:", gone, argument=remove))
 
 

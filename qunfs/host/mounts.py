@@ -7,13 +7,13 @@ mount point, because that may block waiting for a quorum, and inspecting a mount
 import contextlib
 import json
 import os
-import shlex
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from qunfs.base.formatting import quoted
 from qunfs.base.paths import read_small, replacing, write_draft
 from qunfs.host import directory_tracking, mount_daemons, mount_table
 from qunfs.host.fuse_checks import fusermount, require_fusermount
@@ -234,7 +234,7 @@ def unmount(
 def ending(mountpoint: Path) -> str:
     """Return the shell command that unmounts a mount point, for use in error messages."""
     command = "qunfs umount" if filesystem_at(mountpoint) in OURS else "umount"
-    return f"{command} {shlex.quote(str(mountpoint))}"
+    return f"{command} {quoted(mountpoint)}"
 
 
 def detach(mountpoint: Path, *, lazy: bool = False) -> None:
@@ -243,7 +243,7 @@ def detach(mountpoint: Path, *, lazy: bool = False) -> None:
     if done.returncode == 0 or filesystem_at(mountpoint) is None:
         return
     if "busy" in done.stderr:
-        raise LocalError(f"{mountpoint}: in use; leave it (see: fuser -vm {mountpoint}) or give --lazy")
+        raise LocalError(f"{mountpoint}: in use; leave it (see: fuser -vm {quoted(mountpoint)}) or give --lazy")
     if "not found in" in done.stderr:  # fusermount3 searches only the current user's mounts.
         raise LocalError(f"{mountpoint}: another user has mounted it; run this as that user or as root")
     require_fusermount()

@@ -2,13 +2,13 @@
 
 import json
 import os
-import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from enum import StrEnum
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from qunfs.base.formatting import quoted
 from qunfs.base.paths import read_small, replacing, write_draft
 from qunfs.cluster import Cluster
 from qunfs.cluster.model import LISTEN, TCP_ONLY
@@ -83,7 +83,7 @@ def up_command(cluster: Cluster, options: Sequence[str]) -> str:
     """Return the command that starts a replica with what :func:`adopt` has found."""
     listen = ["--listen", os.environ[LISTEN]] if os.environ.get(LISTEN) else []
     given = options[2:] if list(options[:2]) == ["--durability", "sync"] else options
-    return shlex.join(["qunfs", "up", str(cluster.directory), *given, *listen])
+    return quoted("qunfs", "up", cluster.directory, *given, *listen)
 
 
 def _path(cluster: Cluster, server: int) -> Path:

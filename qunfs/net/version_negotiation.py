@@ -5,10 +5,10 @@ The server sends its own in the greeting.  Neither format may ever change, becau
 """
 
 import re
-import shlex
 from typing import Final, NamedTuple
 
 from qunfs.base import release
+from qunfs.base.formatting import quoted
 from qunfs.net._causes import OTHER_PROTOCOL
 from qunfs.protocol.model.errors import LocalError, MalformedMessage
 from qunfs.protocol.model.protocol_numbers import OLDEST, PROTOCOL
@@ -53,7 +53,7 @@ def require_spoken(protocol: int, directory: str = "DIR") -> None:
             f"cluster.toml has protocol {protocol}, and this program is too new for that. If the cluster has been "
             "upgraded, bring its newest cluster.toml here. Otherwise stop it and make a copy, as "
             "docs/guides/upgrade.md says under 'While the cluster is stopped', and then run: "
-            f"qunfs upgrade {shlex.quote(directory)} --finish --force"
+            f"qunfs upgrade {quoted(directory)} --finish --force"
         )
 
 

@@ -3,13 +3,13 @@
 import contextlib
 import json
 import re
-import shlex
 import sys
 from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
 from qunfs.admin.deploy.prometheus import FIRST_PORT
 from qunfs.admin.deploy.templates import Deployment, filled
+from qunfs.base.formatting import quoted
 from qunfs.cluster import FILE_NAME, Cluster
 from qunfs.host.systemd_units import plain
 from qunfs.maintenance.upkeep.schedule import keeper_here
@@ -57,7 +57,7 @@ def kubernetes(cluster: Cluster, image: str, client: str | None = None) -> Deplo
         }
         sets += filled(f"kubernetes/{part}.part", project=_project(cluster), image=image, name=name, **values)
         steps.append(
-            f"qunfs bundle {shlex.quote(str(cluster.directory))} {whose} -o - | "
+            f"qunfs bundle {quoted(cluster.directory)} {whose} -o - | "
             f"kubectl create secret generic {name} --from-file=bundle.tar=/dev/stdin"
         )
 

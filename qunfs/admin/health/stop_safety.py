@@ -3,7 +3,6 @@
 A lying server can report problems that it does not have, so each such command also has ``--force``.
 """
 
-import shlex
 from collections.abc import Sequence
 from enum import Enum
 from typing import Final
@@ -11,6 +10,7 @@ from typing import Final
 from qunfs.admin.health.codes import BLOCKS, CONFIG, METADATA, VOTES, Code, Impact, Problem
 from qunfs.admin.health.problems import problems
 from qunfs.admin.health.view import ClusterView
+from qunfs.base.formatting import quoted
 from qunfs.protocol.model.errors import LocalError
 
 _STILL_SERVING: Final = (Code.SERVER_LIES, Code.DATA_DELETED, Code.DATA_DAMAGED)
@@ -77,7 +77,7 @@ def _first_to_rebuild(view: ClusterView) -> int | None:
 def require(view: ClusterView, action: Action, server: int) -> None:
     """Raise LocalError if anything forbids an action."""
     if found := obstacles(view, action, server):
-        status = f"qunfs status {shlex.quote(str(view.cluster.directory))}"
+        status = f"qunfs status {quoted(view.cluster.directory)}"
         raise LocalError(f"server {server} {action.refusal}: {describe(found)}. See: {status}; --force does it anyway")
 
 

@@ -4,7 +4,6 @@ Only its own host can see a folder.  Other hosts go by the loss that a mount the
 """
 
 import os
-import shlex
 import socket
 import uuid
 from contextlib import suppress
@@ -15,7 +14,7 @@ from typing import Final, NamedTuple
 import trio
 
 from qunfs.base._steps import Do, Step, Steps, note
-from qunfs.base.formatting import plain
+from qunfs.base.formatting import plain, quoted
 from qunfs.base.paths import read_small
 from qunfs.client.driver.registers import Registers
 from qunfs.client.vfs import store_ownership
@@ -50,9 +49,7 @@ class KnownFolder(NamedTuple):
         return (
             note(f"{restore} (docs/guides/recovery.md)"),
             note("mount it once with --contents", "it was moved"),
-            Step(
-                Do.GIVE_UP_FOLDER, condition="its files are lost for good", argument=plain(shlex.quote(str(self.path)))
-            ),
+            Step(Do.GIVE_UP_FOLDER, condition="its files are lost for good", argument=quoted(self.path)),
         )
 
 

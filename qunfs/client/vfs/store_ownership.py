@@ -9,10 +9,10 @@ import contextlib
 import json
 import logging
 import re
-import shlex
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.formatting import quoted
 from qunfs.base.paths import OwnerRights, is_root_visiting, pinned, read_small, sync_directory
 from qunfs.client.vfs import journal, power_cuts
 from qunfs.client.vfs.content_store import ContentStore
@@ -113,7 +113,7 @@ def _admit(cluster: Cluster, folder: Path) -> None:
                 return
         except OSError as error:
             raise LocalError(f"contents folder {folder} cannot be given to this cluster: {error.strerror}") from error
-        command = shlex.join(["qunfs", "handover", str(folder.resolve()), str(cluster.directory)])
+        command = quoted("qunfs", "handover", folder.resolve(), cluster.directory)
         raise LocalError(
             f"contents folder {folder} {reason}: if it is a copy (cp -aL, see docs/guides/backup.md), "
             f"or if no other cluster needs it any more: {command}"

@@ -1,11 +1,11 @@
 """Keep maintenance from taking what is left after all replicas have lost their data for the whole file system."""
 
-import shlex
 from collections.abc import Mapping
 from typing import Final
 
 import trio
 
+from qunfs.base.formatting import quoted
 from qunfs.client.driver.client import QuClient
 from qunfs.cluster import Cluster
 from qunfs.maintenance.scan.histories import PATIENCE_S
@@ -21,7 +21,7 @@ class NamespaceLost(LocalError):
     """All replicas have lost their data, and no operator has accepted that yet."""
 
     def __init__(self, cluster: Cluster) -> None:
-        where = shlex.quote(str(cluster.directory))
+        where = quoted(cluster.directory)
         super().__init__(
             f"{SUMMARY}; bring their disks back, or restore a snapshot or dump and then run: qunfs accept-loss {where}"
         )
@@ -51,5 +51,5 @@ async def require_no_loss(core: QuClient) -> None:
     if is_lost(cluster.quorums, statuses):
         raise NamespaceLost(cluster)
     if not has_quorum():
-        where = shlex.quote(str(cluster.directory))
+        where = quoted(cluster.directory)
         raise LocalError(f"too few replicas report whether they have their data; see: qunfs status {where}")

@@ -11,6 +11,7 @@ from typing import Final
 import trio
 
 from qunfs.base._causes import FEW_BLOCK_SERVERS
+from qunfs.base.formatting import quoted
 from qunfs.client.blocks.client import BlockClient
 from qunfs.net.blocks.placing import is_gone, preference
 from qunfs.protocol.model.errors import LocalError
@@ -254,7 +255,7 @@ class BlockServerGroup:
         if len(self.excluded) == self.quorums.n:
             raise LocalError(
                 f"no block server of the old cluster answers ({self.reasons()}); "
-                f"run on its machines: qunfs contents serve {self.blocks.cluster.directory}"
+                f"run on its machines: qunfs contents serve {quoted(self.blocks.cluster.directory)}"
             )
 
     async def _read_each(self, names: Sequence[bytes]) -> list[BlockCopies]:
