@@ -14,6 +14,7 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final, cast
 
+from qunfs.base.formatting import plain
 from qunfs.bench.adversary import adaptive_liars
 from qunfs.bench.adversary.lies import (
     Objects,
@@ -320,7 +321,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         with processes.registered(cluster, given.server):
             return _run(cluster, given.server, given.durability, replica)
     except QunfsError as error:
-        print(f"qunfs: {error}", file=sys.stderr)
+        print(f"qunfs: {plain(str(error))}", file=sys.stderr)
         return 1
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from qunfs.base.formatting import plain
 from qunfs.bench.adversary.attacks import KINDS, Attack
 from qunfs.cluster import Cluster, load
 from qunfs.net.connection import Connection, send_each
@@ -157,7 +158,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         with stopping.waking(made.reactor):
             made.run(stopping, rate, given.seconds)
     except QunfsError as error:
-        print(f"qunfs: {error}", file=sys.stderr)
+        print(f"qunfs: {plain(str(error))}", file=sys.stderr)
         return 1
     print(json.dumps({"rounds": made.rounds, "sent": made.sent, "accepted": attack.accepted}), flush=True)
     return 0

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import cache
 from typing import Final
 
+from qunfs.base.formatting import plain
 from qunfs.protocol.model.errors import LocalError
 
 Warn = Callable[[str], None]
@@ -46,7 +47,7 @@ _TERM: Final = rf"({_NUMBER}) ?([^\W\d_]++)"
 @cache
 def warn_on_stderr(warning: str) -> None:
     """Print a warning, only once even if its option is parsed again."""
-    print(f"warning: {warning}", file=sys.stderr)
+    print(f"warning: {plain(warning)}", file=sys.stderr)
 
 
 def parse_duration(text: str, unit: str = "s", *, bare: bool = False, warn: Warn = warn_on_stderr) -> float:

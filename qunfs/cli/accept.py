@@ -41,11 +41,8 @@ def accept(
 
     if file == Path("-") and not yes:
         raise typer.BadParameter("standard input cannot hold both the file and your answer; give --yes, or a file")
-    try:
-        review = accepting.review(directory, _read(file), file)
-    except LocalError as error:
-        raise LocalError(_escaped(str(error))) from error
-    say("\n".join(map(_escaped, review.lines)))
+    review = accepting.review(directory, _read(file), file)
+    say(*review.lines)
     say(f"compare with the sender and the other operators: SHA-256 {accepting.file_hash(review.content)}")
     confirm("this installs the file, which decides who has access", "first check the changes and the hash", yes)
     cluster = accepting.install(review)
@@ -72,8 +69,3 @@ def _read(file: Path) -> bytes:
     if len(content) > FILE_BYTES_MAX:
         raise LocalError(f"{file}: larger than {FILE_BYTES_MAX >> 20} MiB; give the cluster.toml that you were sent")
     return content
-
-
-def _escaped(line: str) -> str:
-    """Escape control characters, with which a file could hide some of its changes on a terminal."""
-    return "".join(c if c.isprintable() else repr(c)[1:-1] for c in line)

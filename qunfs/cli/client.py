@@ -12,7 +12,7 @@ from qunfs.base.quantities import parse_size
 from qunfs.cli.config_changes import RECONNECT_SECONDS, await_clients, directory_and, take_over, tell_others
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import AsJson, cluster_directory
-from qunfs.cli.output import console, say
+from qunfs.cli.output import console, print_line, say
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -101,12 +101,12 @@ def list_clients(
         limit = "none" if row["quota_bytes"] is None else f"{row['quota_bytes']:,}"
         here = "yes" if row["keys_here"] else "no"
         table.add_row(row["name"], str(row["index"]), row["rights"], row["squash"], *ranges, limit, here)
-    print(f"{directory / FILE_NAME} is version {cluster.version}")
+    print_line(f"{directory / FILE_NAME} is version {cluster.version}")
     console().print(table)
     for client in cluster.clients:
         if client.volume:
             where = f" ({plain(paths[client.volume] or 'removed')})" if client.volume in paths else ""
-            print(f"{client.name} is confined to volume {client.volume}{where}")
+            print_line(f"{client.name} is confined to volume {client.volume}{where}")
 
 
 def _row(cluster: "Cluster", client: "Client", path: str | None) -> dict[str, Any]:

@@ -6,7 +6,7 @@ from typing import Annotated, Final
 
 import typer
 
-from qunfs.cli.output import as_typed
+from qunfs.cli.output import erase_progress, say
 from qunfs.protocol.model.errors import LocalError
 
 _LINE_MAX: Final = 4096
@@ -29,8 +29,9 @@ def confirm(loss: str, safe_way: str, yes: bool) -> None:
         return
     if not (sys.stdin.isatty() and sys.stderr.isatty()):
         raise NotConfirmed(f"{loss}; {safe_way}; to go ahead anyway without a terminal, add --yes")
-    # The first characters erase a progress line.
-    print(f"\r\033[K{as_typed(loss)}; {as_typed(safe_way)}\nGo ahead? [y/N] ", end="", file=sys.stderr, flush=True)
+    erase_progress()
+    say(f"{loss}; {safe_way}")
+    print("Go ahead? [y/N] ", end="", file=sys.stderr, flush=True)
     # A thread that waits in sys.stdin holds its lock, which would abort Python's exit after Ctrl-C.
     answer = os.read(sys.stdin.fileno(), _LINE_MAX)
     if answer.strip().lower() not in (b"y", b"yes"):

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from qunfs.admin.scan_reports import litter_lines
 from qunfs.base.formatting import counted, size
-from qunfs.cli.output import as_typed
+from qunfs.cli.output import as_typed, print_line
 from qunfs.cli.text_layout import columns
 
 if TYPE_CHECKING:
@@ -32,25 +32,25 @@ def print_table(heads: Sequence[str], rows: Iterable[Sequence[int | str]]) -> No
 def tell_litter(cluster: "Cluster", litter: Mapping[int, int]) -> None:
     """Print the clients that have left unfinished updates on unused objects."""
     for line in litter_lines(cluster, litter):
-        print(line)
+        print_line(line)
 
 
 def tell_collected(done: "GcResult", grace: str, dry_run: bool) -> None:
     """Print the result of a garbage collection."""
     deleted = "to be deleted" if dry_run else "deleted"
     freed = size(sum(swept.deleted_bytes for swept in done.servers))
-    print(f"{counted(done.files, 'file')} in {counted(done.blocks, 'block')}; {freed} {deleted}")
+    print_line(f"{counted(done.files, 'file')} in {counted(done.blocks, 'block')}; {freed} {deleted}")
     rows = [
         (s.server, s.named, s.waiting, size(s.waiting_bytes), s.deleted, size(s.deleted_bytes)) for s in done.servers
     ]
     print_table(("block server", "in use", "garbage kept", "size", deleted, "size"), rows)
     _print_skipped_servers(done.left_out)
     if done.damaged_files:
-        print(as_typed(f"{counted(done.damaged_files, 'file')} cannot be read in full; see: qunfs contents scrub"))
+        print_line(as_typed(f"{counted(done.damaged_files, 'file')} cannot be read in full; see: qunfs contents scrub"))
     if pinned := sum(swept.pinned_bytes for swept in done.servers):
-        print(f"snapshots hold {size(pinned)} until they expire; to free it see: qunfs snapshot drop --help")
+        print_line(f"snapshots hold {size(pinned)} until they expire; to free it see: qunfs snapshot drop --help")
     if waiting := sum(swept.waiting_bytes for swept in done.servers):
-        print(
+        print_line(
             f"{size(waiting)} can be deleted {grace} after gc marked them; to free it now see: qunfs contents gc --help"
         )
 
@@ -58,38 +58,42 @@ def tell_collected(done: "GcResult", grace: str, dry_run: bool) -> None:
 def tell_scrubbed(done: "ScrubResult") -> None:
     """Print the result of a scrub."""
     outcome = f"{done.mended} repaired, {done.short} with too few copies; {counted(len(done.lost), 'file')} lost"
-    print(f"{counted(done.files, 'file')} in {counted(done.blocks, 'block')}: {outcome}")
+    print_line(f"{counted(done.files, 'file')} in {counted(done.blocks, 'block')}: {outcome}")
     rows = [(held.server, held.good, held.lacking, held.made) for held in done.servers]
     print_table(("block server", "good copies", "missing or wrong", "made"), rows)
     _print_skipped_servers(done.troubles())
     for _, path in done.lost:
-        print(f"{path}: cannot be read in full; restore it or remove it")
+        print_line(f"{path}: cannot be read in full; restore it or remove it")
     for name in done.damaged_snapshots:
-        print(f"snapshot {name} cannot be read in full, nor can others that share its lost blocks")
+        print_line(f"snapshot {name} cannot be read in full, nor can others that share its lost blocks")
     if done.snapshots:
         unpinned = f", {done.unpinned} with too few pins" * bool(done.unpinned)
-        print(f"{counted(done.snapshots, 'snapshot')}: {counted(done.lost_snapshot_blocks, 'block')} lost{unpinned}")
+        print_line(
+            f"{counted(done.snapshots, 'snapshot')}: {counted(done.lost_snapshot_blocks, 'block')} lost{unpinned}"
+        )
     if done.removed:
-        print(f"surplus copies removed: {done.removed:,}")
+        print_line(f"surplus copies removed: {done.removed:,}")
     if done.local_files:
         local = f"{counted(done.local_files, 'file')} with local contents and no copies"
-        print(as_typed(f"{local}; to replicate them: qunfs contents push"))
+        print_line(as_typed(f"{local}; to replicate them: qunfs contents push"))
     if done.resumed:
-        print(f"resumed an interrupted scrub, and skipped {counted(done.resumed, 'block')}; scrub again to read all")
+        print_line(
+            f"resumed an interrupted scrub, and skipped {counted(done.resumed, 'block')}; scrub again to read all"
+        )
 
 
 def tell_pushed(done: "PushResult", dry_run: bool) -> None:
     """Print how many local files were pushed to the block servers, and which were not."""
-    print(f"{counted(done.files, 'file')} with {size(done.bytes)} {'to be pushed' if dry_run else 'pushed'}")
+    print_line(f"{counted(done.files, 'file')} with {size(done.bytes)} {'to be pushed' if dry_run else 'pushed'}")
     for path, why in done.left.items():
-        print(f"{path} stays local: {why}")
+        print_line(f"{path} stays local: {why}")
     if done.elsewhere:
-        print(f"other contents folders have {counted(done.elsewhere, 'file')}: push each of those too")
+        print_line(f"other contents folders have {counted(done.elsewhere, 'file')}: push each of those too")
 
 
 def _print_skipped_servers(troubles: Mapping[int, str]) -> None:
     for server, why in sorted(troubles.items()):
-        print(naming_once(f"block server {server} was left out: {why}"))
+        print_line(naming_once(f"block server {server} was left out: {why}"))
 
 
 def naming_once(line: str) -> str:

@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 
 from qunfs.base.exception_groups import leaves
-from qunfs.base.formatting import in_words
+from qunfs.base.formatting import in_words, plain
 from qunfs.base.garbage_collection import collect_rarely
 from qunfs.base.system_errors import is_expected
 from qunfs.cli.output import as_typed
@@ -92,7 +92,7 @@ def plain_errors(program: str, exit_code: int) -> Iterator[None]:
         if os.environ.get("QUNFS_TRACEBACK") or not all(map(is_expected, errors)):
             raise
         if not isinstance(errors[0], BrokenPipeError):  # A broken pipe only means that the reader has stopped reading.
-            last_words(f"{program}: {as_typed(in_words(errors[0]))}\n")
+            last_words(f"{program}: {plain(as_typed(in_words(errors[0])))}\n")
         sys.exit(exit_code)
     finally:
         last_words()

@@ -10,7 +10,7 @@ import typer
 from qunfs.cli.cluster_directory import refuse_mount
 from qunfs.cli.main import plain_errors
 from qunfs.cli.mount import WAIT_SECONDS, start
-from qunfs.cli.output import say
+from qunfs.cli.output import print_line, say
 from qunfs.daemons.mount_options import OPTION_TYPES, as_words, parse_options, seconds_of, typed_options
 from qunfs.daemons.mount_request import MountRequest, prepare
 from qunfs.host import mounts, processes
@@ -81,7 +81,7 @@ def helper(
     if request.hides_files():
         raise LocalError(f"{request.mountpoint}: not empty; choose another place, or hide its files with -o nonempty")
     if verbose:
-        print(f"{NAME}: {directory} on {request.mountpoint} as {request.client}; log: {request.log}")
+        print_line(f"{NAME}: {directory} on {request.mountpoint} as {request.client}; log: {request.log}")
     if not fake:
         _await_predecessor(request)
         is_netdev = "_netdev" in ",".join(options or []).split(",")

@@ -11,6 +11,7 @@ from typer.core import TyperGroup
 
 import qunfs
 from qunfs import native
+from qunfs.base.formatting import plain
 from qunfs.cli.output import typed_paths
 
 if TYPE_CHECKING:
@@ -57,7 +58,7 @@ class _HelpByTaskGroup(TyperGroup):
         try:
             return super().invoke(ctx)
         except UsageError as error:
-            error.message = error.message.removeprefix("Value error, ")
+            error.message = plain(error.message.removeprefix("Value error, "))
             if ctx.parent is None and ctx.invoked_subcommand in ("bench", "demo") and "extra argument" in error.message:
                 flags = {flag for one in (error.ctx.command.params if error.ctx else ()) for flag in one.opts}
                 error.message += "".join(f". Give {what} with {flag}" for flag, what in _JOBS.items() if flag in flags)

@@ -9,7 +9,7 @@ import typer
 
 from qunfs.base._causes import WAITING
 from qunfs.base.exception_groups import main_error
-from qunfs.base.formatting import in_words
+from qunfs.base.formatting import in_words, plain
 from qunfs.base.system_errors import is_expected
 from qunfs.cli.output import ProgressLine, as_typed
 from qunfs.cli.streams import last_words
@@ -72,7 +72,7 @@ def not_done(error: BaseException, failed: int) -> int:
         last_words("interrupted\n")
         return EXIT_INTERRUPTED
     if is_expected(inner) or isinstance(inner, sqlite3.Error):
-        last_words(f"qunfs: {as_typed(in_words(inner))}\n")
+        last_words(f"qunfs: {plain(as_typed(in_words(inner)))}\n")
     else:
         last_words("".join(traceback.format_exception(error)))
     return failed

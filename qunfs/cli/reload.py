@@ -42,7 +42,7 @@ def reload(
     cluster = config_updates.overrule(directory) if is_overruled else fork_check.checked(cluster)
     for version, changes in dict.fromkeys((old.version, tuple(config_diff.changes(old, cluster))) for old in before):
         if changes:
-            say("\n  ".join((f"against version {version}, this file", *changes)))
+            say(f"against version {version}, this file", *(f"  {change}" for change in changes))
     for warning in cluster.times.warnings():
         say(warning)
     if is_overruled:

@@ -254,7 +254,7 @@ def _run(run: "ResizeRun", cluster: "Cluster", line: ProgressLine) -> "Cluster":
     except (Exception, BaseExceptionGroup, KeyboardInterrupt) as error:
         line.clear()
         if isinstance(waiting := main_error(error), OperatorActionNeeded):
-            say("\n".join(["the resize waits for these steps:", *(f"  {step}" for step in waiting.steps)]))
+            say("the resize waits for these steps:", *(f"  {step}" for step in waiting.steps))
             if cluster.uses_cards:
                 tell_to_accept(cluster)
             say(f"then run: {again}; --force continues without unreachable servers or clients")
@@ -320,4 +320,4 @@ def _restart_under_usual_units(ended: "Cluster", client: str | None) -> None:
                 roll.await_others(server)
                 roll.restart(server)
     except LocalError as error:  # Only warn, because the resize itself has succeeded.
-        say(f"warning: {error.__cause__ or error}\n{later}")
+        say(f"warning: {error.__cause__ or error}", later)

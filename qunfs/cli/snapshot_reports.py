@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from qunfs.base.formatting import counted, moment_text, quoted, size
 from qunfs.cli.contents_reports import naming_once
-from qunfs.cli.output import as_typed, say, say_verbatim
+from qunfs.cli.output import as_typed, erase_progress, print_line, say, say_verbatim
 from qunfs.cli.text_layout import columns, tell
 from qunfs.cluster import Cluster
 from qunfs.cluster.times import time_text
@@ -58,7 +58,7 @@ def tell_taken(cluster: Cluster, taken: SnapshotResult, as_json: bool) -> None:
         print(json.dumps(as_object(cluster, snapshot) | more, indent=2))
         return
     what = f"{counted(head.files, 'file')} with {size(head.size)}{', all of one moment' * head.moment}"
-    print(f"snapshot {snapshot}: {what}; kept until {moment_text(snapshot.until_ns)}")
+    print_line(f"snapshot {snapshot}: {what}; kept until {moment_text(snapshot.until_ns)}")
 
 
 def tell_listed(cluster: Cluster, found: Sequence[Snapshot], before_s: float | None, as_json: bool) -> None:
@@ -69,7 +69,7 @@ def tell_listed(cluster: Cluster, found: Sequence[Snapshot], before_s: float | N
         return
     if not snapshots:
         take = as_typed("no snapshots; take one with: qunfs snapshot take DIR")
-        print(f"no snapshot is that old; the oldest is {found[0]}" if found else take)
+        print_line(f"no snapshot is that old; the oldest is {found[0]}" if found else take)
         return
     rows = [("id", "time", "kept until", "by", "files", "label")]
     for one in snapshots:
@@ -82,7 +82,7 @@ def tell_listed(cluster: Cluster, found: Sequence[Snapshot], before_s: float | N
         )
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:  # Do not truncate cells, because users copy ids, times and labels.
-        print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+        print_line("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
     _warn_of_unconfirmed_times(snapshots)
 
 
@@ -104,7 +104,7 @@ def tell_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Cha
             fields = {"change": change.kind, "path": path, "directory": change.is_directory, "what": change.what}
             print("," * bool(counts), json.dumps(fields), sep="\n  ", end="")
         else:
-            print(f"{_SIGNS[change.kind]} {change}" + f"  ({', '.join(change.what)})" * bool(change.what))
+            print_line(f"{_SIGNS[change.kind]} {change}" + f"  ({', '.join(change.what)})" * bool(change.what))
         counts[change.kind] += 1
     if as_json:
         print("\n]}")
@@ -114,7 +114,8 @@ def tell_changes(first: Snapshot, second: Snapshot | None, changes: Iterable[Cha
 
 def warn_of_mixing(plan: Plan) -> None:
     """Warn that a merging restore mixes old and new files, and list the affected paths, shallowest first."""
-    say("\r\033[K" * sys.stderr.isatty() + _MIXING_WARNING)  # Erase the progress line.
+    erase_progress()
+    say(_MIXING_WARNING)
     for action, paths in plan.names.items():
         for path in sorted(paths, key=lambda path: path.rstrip("/").count("/"))[:_REASONS_SHOWN]:
             say_verbatim(f"  {action:8}{path}")
@@ -130,7 +131,9 @@ def tell_restored(snapshot: Snapshot, done: RestoreResult, is_in_place: bool, dr
         return
     if dry_run:
         sys.stdout.writelines(f"{action:8}{path}\n" for action, paths in done.plan.names.items() for path in paths)
-        say(f"{_MIXING_WARNING}\n" * done.plan.mixes + f"dry run from snapshot {snapshot}: nothing was changed")
+        if done.plan.mixes:
+            say(_MIXING_WARNING)
+        say(f"dry run from snapshot {snapshot}: nothing was changed")
         return
     for path in done.unlinked[:_REASONS_SHOWN]:
         say_verbatim(f"warning: {path} is no longer a hard link to its names outside the restored path or its volume")
@@ -140,11 +143,11 @@ def tell_restored(snapshot: Snapshot, done: RestoreResult, is_in_place: bool, dr
             f"{as_typed('qunfs client add DIR')} NAME --volume {quoted(path)}"
         )
     for path, why in list(done.reasons.items())[:_REASONS_SHOWN]:
-        print(f"{path}: {why}")
+        print_line(f"{path}: {why}")
     outcome = f"{done.made:,} restored, {done.replaced:,} replaced, {done.unchanged:,} unchanged, {done.left:,} left"
-    print(f"from snapshot {snapshot}: {outcome}")
+    print_line(f"from snapshot {snapshot}: {outcome}")
     if done.kept:
-        print(f"what was replaced is kept as {', '.join([done.kept, *done.also_kept])}")
+        print_line(f"what was replaced is kept as {', '.join([done.kept, *done.also_kept])}")
         print("programs, shells and mounts that had it open still use that: restart them before you remove it")
     elif DIFFERS in done.reasons.values() and is_in_place:
         print("to replace what differs, add --exact or --overwrite; to have both, add --to with a new path")
@@ -159,10 +162,10 @@ def tell_schedule(cluster: Cluster, as_json: bool) -> None:
         print(json.dumps({"schedule": [rule._asdict() for rule in rules], "keep_max_s": keep_max_s}, indent=2))
         return
     for rule in rules:
-        print(f"every {time_text(rule.every_s)} a snapshot is taken, and kept for {time_text(rule.keep_s)}")
+        print_line(f"every {time_text(rule.every_s)} a snapshot is taken, and kept for {time_text(rule.keep_s)}")
     if not rules:
-        print(as_typed("no schedule; set one with: qunfs snapshot schedule DIR 1h:2d 1d:30d"))
-    print(f"block servers keep a snapshot for {time_text(keep_max_s)} at most")
+        print_line(as_typed("no schedule; set one with: qunfs snapshot schedule DIR 1h:2d 1d:30d"))
+    print_line(f"block servers keep a snapshot for {time_text(keep_max_s)} at most")
 
 
 def tell_prolonged(cluster: Cluster, snapshot: Snapshot, as_json: bool) -> None:
@@ -179,7 +182,7 @@ def tell_dropping(going: Sequence[Snapshot] | None, time_s: int, oldest: bool, d
         print(json.dumps({"since": since, "before": before, "snapshots": ids, "dry_run": dry_run}, indent=2))
         return
     count = "all snapshots" if going is None else counted(len(going), "snapshot")
-    print(f"to be dropped: {count} {'before' if oldest else 'since'} {moment_text(time_s * 10**9)}")
+    print_line(f"to be dropped: {count} {'before' if oldest else 'since'} {moment_text(time_s * 10**9)}")
     if going:
         rows = [(one.id, moment_text(one.listing.at_ns), one.head.label) for one in going]
         print(*columns(("id", "time", "label"), rows, texts=3, needed=2), sep="\n")

@@ -34,7 +34,7 @@ from qunfs.base._steps import Do, Step, actions_of, note
 from qunfs.base.formatting import counted, in_words, plain, size
 from qunfs.base.system_errors import is_expected
 from qunfs.cli.contents_status import ContentsStatus
-from qunfs.cli.output import ProgressLine, as_typed, console
+from qunfs.cli.output import ProgressLine, as_typed, console, print_line
 from qunfs.cli.remedies import causes, has_upkeep_exited
 from qunfs.cli.replica_view import (
     FIGURES,
@@ -139,7 +139,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool, verbose: bool =
         print(json.dumps(report | (contents.as_object() if contents else {}), indent=2))
         return
     if _is_stopped(view) and not (verbose or failing_to_start(view)):
-        print(as_typed(f"{Health.DOWN.name}: {_how_to_start(view)}"))
+        print_line(as_typed(f"{Health.DOWN.name}: {_how_to_start(view)}"))
         return
     _print_problems(view, found if verbose else causes(view))
     for text in unsent_updates(cluster, records, abandoned):
@@ -147,7 +147,7 @@ def tell_all(directory: Path, client: str | None, as_json: bool, verbose: bool =
     for text in scan_reports.lines(lost_bytes, scan_reports.FILES_SHOWN):
         (print if text.startswith("/") else tell_whole)(plain(text))  # A path inside qunfs must stay as it is.
     for text in (*accusations(suspected if verbose else ()), *_littering_lines(cluster, litter, view._text)):
-        print(as_typed(text))
+        print_line(as_typed(text))
     print()
     if not verbose:
         _print_overview(view, found, suspected)

@@ -9,7 +9,7 @@ import typer
 from qunfs.base.formatting import quoted
 from qunfs.cli.confirmation import Yes, confirm
 from qunfs.cli.options import AsJson, ClientName, ClusterDirectory, duration_option, finite
-from qunfs.cli.output import ProgressLine, say
+from qunfs.cli.output import ProgressLine, print_line, say
 
 if TYPE_CHECKING:
     from qunfs.admin.upgrade import RollingRestart
@@ -118,7 +118,9 @@ def _show(cluster: "Cluster", client: str | None, as_json: bool) -> None:
     if obstacle is not None:
         tell_whole(f"no server may stop now: {obstacle}")
     else:
-        print("the next server may stop" + ("" if cluster.t else ", but with t = 0 operations wait until it is back"))
+        print_line(
+            "the next server may stop" + ("" if cluster.t else ", but with t = 0 operations wait until it is back")
+        )
     if conversion := describe_conversion(now.status):
         tell_whole(conversion)
     tell_whole(f"next step: {step}")

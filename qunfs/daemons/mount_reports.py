@@ -4,6 +4,8 @@ import contextlib
 import sys
 from typing import IO, Final
 
+from qunfs.base.formatting import plain
+
 READY: Final = "ready"
 FAILED: Final = "failed"
 WAITING: Final = "waiting"
@@ -20,6 +22,7 @@ class MountProgressReporter:
         self._pipe, self._last = pipe, ""
 
     def __call__(self, word: str, text: str = "") -> None:
+        text = plain(text)  # A newline would also cut the report short.
         if self._pipe is None:
             # A failure ends the program, which prints the error itself.
             if word != FAILED and (word != WAITING or text != self._last):

@@ -14,6 +14,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
+from qunfs.base.formatting import plain
 from qunfs.base.paths import LOG_MODE, LOG_NAME, give_to_owner
 from qunfs.base.quantities import MIB, parse_size, warn_on_stderr
 from qunfs.host.throttle import Throttle
@@ -88,12 +89,26 @@ def tend(_record: object = None) -> bool:
     return True
 
 
+class PlainFormatter(logging.Formatter):
+    """A formatter that escapes control characters, so that no name in a message can forge a line of the log."""
+
+    def formatMessage(self, record: logging.LogRecord) -> str:
+        """Return the record without its traceback, as one line."""
+        return plain(super().formatMessage(record))
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Return the record, with the lines of its traceback indented."""
+        return "\n  ".join(map(plain, super().format(record).split("\n")))
+
+
 def log_to_standard_error() -> Throttle:
     """Set up logging to standard error with rotation and repeat suppression, and return the suppressing filter.
 
     "qunfs up" and "qunfs mount" redirect standard error to a log file.
     """
-    logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    stderr = logging.StreamHandler(sys.stderr)
+    stderr.setFormatter(PlainFormatter("%(asctime)s %(levelname)s %(message)s"))
+    logging.basicConfig(handlers=[stderr], level=logging.INFO)
     throttle = Throttle()
     for handler in logging.getLogger().handlers:
         handler.addFilter(throttle)

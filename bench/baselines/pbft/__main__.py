@@ -11,6 +11,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
+from qunfs.base.formatting import plain
 from qunfs.bench.baselines.pbft.options import add_tuning, tuning_of
 from qunfs.bench.baselines.pbft.runner import measure, temporary_group
 from qunfs.bench.harness.machine import warn_if_uncompiled
@@ -42,7 +43,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         elif options.json is not None:
             save(document("pbft", records), Path(options.json))
     except QunfsError as error:
-        print(f"qunfs: {error}", file=sys.stderr)
+        print(f"qunfs: {plain(str(error))}", file=sys.stderr)
         return 1
     except Interrupted:
         return INTERRUPTED

@@ -5,6 +5,7 @@ import logging
 import sys
 from pathlib import Path
 
+from qunfs.base.formatting import plain
 from qunfs.bench.baselines.pbft import service
 from qunfs.bench.baselines.pbft.options import add_tuning, tuning_of
 from qunfs.cluster import load
@@ -28,7 +29,7 @@ def main() -> int:
         with processes.registered(cluster, options.server):
             return service.run(cluster.directory, options.server, options.durability, tuning_of(options))
     except QunfsError as error:
-        print(f"qunfs: {error}", file=sys.stderr)
+        print(f"qunfs: {plain(str(error))}", file=sys.stderr)
         return 1
 
 

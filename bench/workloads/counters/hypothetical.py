@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from qunfs import native
+from qunfs.base.formatting import plain
 from qunfs.protocol.model.errors import LocalError, QunfsError
 
 
@@ -145,7 +146,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         return _replica(given) if given.role == "replica" else _client(given)
     except QunfsError as error:
-        print(f"qunfs: {error}", file=sys.stderr)
+        print(f"qunfs: {plain(str(error))}", file=sys.stderr)
         return 1
 
 

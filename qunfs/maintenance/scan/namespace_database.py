@@ -10,6 +10,7 @@ from enum import IntEnum
 from types import TracebackType
 from typing import Any, Final, Self
 
+from qunfs.base.formatting import plain
 from qunfs.maintenance.scan.data_loss import FileWithDataLoss
 from qunfs.nfs.types import fattr3
 from qunfs.objects.ids import ROOT, is_directory, is_valid
@@ -210,4 +211,4 @@ class ScanDatabase:
 def printable(name: bytes) -> str:
     """Decode a file name, escaping unprintable characters so that it is safe to show in a terminal."""
     text = name.decode(errors="surrogateescape")
-    return "".join(c if c.isprintable() and c != "\\" else repr(c)[1:-1] for c in text)
+    return plain(text.replace("\\", "\\\\"))

@@ -9,6 +9,7 @@ import time
 from collections.abc import Mapping
 from typing import Any, Final
 
+from qunfs.base.formatting import plain
 from qunfs.client.driver.registers import Registers
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
@@ -70,11 +71,8 @@ def shaped(untrusted: object, shape: Mapping[str, type]) -> Notice:
         return {}
     if any(kind is int and not 0 <= untrusted[name] < _NUMBER_END for name, kind in shape.items()):
         return {}
-    return {name: _plain(untrusted[name]) if kind is str else untrusted[name] for name, kind in shape.items()}
-
-
-def _plain(text: str) -> str:
-    return "".join(character if character.isprintable() else "?" for character in text[:_TEXT_MAX])
+    texts = {name: plain(untrusted[name][:_TEXT_MAX]) for name, kind in shape.items() if kind is str}
+    return {name: untrusted[name] for name in shape} | texts
 
 
 def _signed(name: str, text: bytes) -> bytes:
