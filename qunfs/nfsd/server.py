@@ -105,12 +105,13 @@ class NfsServer:
         It is open to all users, because it reveals only ports, and even root queries it over UDP from an arbitrary
         port.
         """
-        dispatcher = Dispatcher(Portmapper(entries, host).programs)
+        over_tcp = Dispatcher(Portmapper(entries, host, b"tcp").programs)
+        over_udp = Dispatcher(Portmapper(entries, host, b"udp").programs)
         with listen(host, PORTMAP_PORT) as listener, listen(host, PORTMAP_PORT, socket.SOCK_DGRAM) as datagrams:
             task_status.started()
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(serve_datagrams, datagrams, dispatcher, self._admits)
-                await Connections(dispatcher, self._admits, self._portmap_bounds).serve(listener)
+                nursery.start_soon(serve_datagrams, datagrams, over_udp, self._admits)
+                await Connections(over_tcp, self._admits, self._portmap_bounds).serve(listener)
 
 
 def parse_listen(text: str) -> tuple[str, int]:

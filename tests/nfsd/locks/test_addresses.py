@@ -33,7 +33,7 @@ async def test_the_portmapper_answers_a_datagram_from_its_destination_and_names_
     with sock:
         async with trio.open_nursery() as tasks:
             tasks.start_soon(
-                serve_datagrams, sock, Dispatcher(Portmapper([], host).programs), lambda at: at.is_loopback
+                serve_datagrams, sock, Dispatcher(Portmapper([], host, b"udp").programs), lambda at: at.is_loopback
             )
             client = Client(sock.getsockname()[1], address=source, server=called, udp=True)
             reply = await client.call((PORTMAP[0], 4), 3, uints(*PORTMAP) + opaque(netid) + 2 * opaque(b""))

@@ -160,7 +160,7 @@ def damaged(chance: random.Random, data: bytes) -> bytes:
 @pytest.mark.parametrize("seed", range(2))
 async def test_damaged_arguments_are_answered(site, seed):
     chance, verdicts = random.Random(seed), set()
-    portmapper = Dispatcher(Portmapper(entries_of([Program(*NLM, {})], b"tcp", "::", 2049), "::").programs)
+    portmapper = Dispatcher(Portmapper(entries_of([Program(*NLM, {})], b"tcp", "::", 2049), "::", b"tcp").programs)
     async with site.serving(hosts=(4, 8)) as clients:
         for _ in range(2000):
             client, span = chance.choice(clients), (chance.randrange(9), chance.randrange(4))
