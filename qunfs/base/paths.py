@@ -124,6 +124,12 @@ def make_folder(path: Path) -> None:
             give_to_owner(path)
 
 
+def can_write_in(folder: Path) -> bool:
+    """Return whether this process may create files in a directory, after creating that if it is missing."""
+    existing = next(one for one in (folder, *folder.parents) if os.path.exists(one))
+    return os.access(existing, os.W_OK | os.X_OK, effective_ids=True)
+
+
 def is_mount_point(path: Path) -> bool:
     """Return whether something is mounted at a path.  Unlike :func:`os.path.ismount`, this also sees bind mounts."""
 

@@ -10,7 +10,7 @@ from typing import IO, TYPE_CHECKING, Annotated, Final
 import typer
 
 from qunfs.base.own_code import daemon_environment, python_command
-from qunfs.base.paths import open_log
+from qunfs.base.paths import can_write_in, open_log
 from qunfs.cli.options import ClientName, ClusterDirectory, ContentsFolder, Wait
 from qunfs.cli.output import ProgressLine, note_typed, say
 from qunfs.daemons.mount_reports import ANY_PATH, FAILED, NOTE, READY
@@ -105,6 +105,13 @@ def start(request: "MountRequest", *, keeps_group: bool = False, table_option: s
 
     ``table_option`` is the mount option to record in mount(8)'s own table.
     """
+    if not can_write_in(request.log.parent):
+        raise LocalError(
+            f"{request.mountpoint}: not mounted: neither {request.cluster.directory} nor the contents folder "
+            f"{request.contents} can be written; name a folder that can with --contents"
+        )
+    if request.log.is_relative_to(request.contents):
+        say(f"qunfs: {request.cluster.directory} cannot be written, so the log is {request.log}")
     read_end, write_end = os.pipe()
     command = python_command("qunfs.cli.main", *request.arguments(), "--report-to", str(write_end))
     with open_log(request.log) as log, open(read_end, errors=ANY_PATH) as reports:

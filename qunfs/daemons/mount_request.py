@@ -9,7 +9,7 @@ from pathlib import Path
 
 from qunfs.base.formatting import quoted
 from qunfs.base.own_code import is_installed_below
-from qunfs.base.paths import absolute
+from qunfs.base.paths import absolute, can_write_in
 from qunfs.cluster import Cluster, load
 from qunfs.daemons.mount_options import as_words, parse_options, typed_options
 from qunfs.host import mounts, processes
@@ -30,9 +30,13 @@ class MountRequest:
 
     @property
     def log(self) -> Path:
-        """Path of the mount's log file, used when it runs in the background."""
+        """Path of the mount's log file, used when it runs in the background.
+
+        If the cluster's directory is read-only, it is in the contents folder.
+        """
         slug = re.sub(r"[^A-Za-z0-9]+", "-", str(self.mountpoint)).strip("-")[-100:]
-        return processes.log_directory(self.cluster) / f"mount-{slug}.log"
+        usual = processes.log_directory(self.cluster)
+        return (usual if can_write_in(usual) else self.contents / "log") / f"mount-{slug}.log"
 
     def hides_files(self) -> bool:
         """Return whether mounting would hide files in the mount point, and ``nonempty`` was not given."""

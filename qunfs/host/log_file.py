@@ -75,7 +75,10 @@ class _LogFile:
 def _stderr_log() -> _LogFile | None:
     """Return the qunfs log file that standard error points to, or None if it points elsewhere."""
     found = re.fullmatch(rf"((.*)/log/{LOG_NAME.pattern})[^/]*", os.readlink("/proc/self/fd/2"), re.DOTALL)
-    return _LogFile(Path(found[1])) if found and Path(found[2], "cluster.toml").exists() else None
+    # A mount with a read-only DIR logs in its contents folder.
+    if found and (Path(found[2], "cluster.toml").exists() or Path(found[1]).name.startswith("mount-")):
+        return _LogFile(Path(found[1]))
+    return None
 
 
 def tend(_record: object = None) -> bool:

@@ -128,6 +128,15 @@ def at(place: Place) -> list[Daemon]:
     return [one for one in daemons if one and one.label.mountpoint == str(place.path) and not _is_attached(one)]
 
 
+def holding(link: str) -> Iterator[tuple[int, Path]]:
+    """Yield each other process that has a file open whose link in /proc reads ``link``, and a path to that file."""
+    for uid, pid in _processes():
+        if os.geteuid() in (0, uid):
+            paths = [Path(path) for path, target in open_files(pid) if target == link]
+            if paths:
+                yield pid, paths[0]
+
+
 def _is_attached(daemon: Daemon) -> bool:
     return daemon.is_serving and daemon.label.device is not None and bool(mount_table.read(daemon.label.device))
 

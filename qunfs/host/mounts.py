@@ -1,7 +1,8 @@
 """Find a cluster's mounts on this machine, read their status, and unmount them.
 
-Each mount keeps its status record, ``DIR/run/mount-PID.json``, up to date.  This module never accesses a file below a
-mount point, because that may block waiting for a quorum, and inspecting a mount must not.
+Each mount keeps its status record, ``DIR/run/mount-PID.json``, up to date.  If DIR is read-only, the record is a file
+in memory, which others read through ``/proc/PID/fd``.  This module never accesses a file below a mount point, because
+that may block waiting for a quorum, and inspecting a mount must not.
 """
 
 import contextlib
@@ -14,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from qunfs.base.formatting import quoted
-from qunfs.base.paths import read_small, replacing, write_draft
+from qunfs.base.paths import can_write_in, read_small, replacing, write_draft
 from qunfs.host import directory_tracking, mount_daemons, mount_table
 from qunfs.host.fuse_checks import fusermount, require_fusermount
 from qunfs.host.mount_table import OURS, Mount, Place
@@ -38,6 +39,10 @@ VOLUME_CHANGED: Final = "volume changed"
 """The name of a counter that is 1 if a mount's client has been confined to another volume."""
 _PATHS: Final = ("mountpoint", "contents", "log")
 """Record fields that are paths.  Their bytes are stored as UTF-8, since the reader may have another locale."""
+_IN_MEMORY: Final = "qunfs-record"
+
+_in_memory: list[int] = []
+"""The descriptor of this process's record, if that is in memory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,10 +85,16 @@ class MountRecord:
 def write_record(cluster: "Cluster", record: MountRecord) -> None:
     """Publish a mount's status record, atomically replacing the previous one."""
     path = _record_file(cluster, record.pid)
-    path.parent.mkdir(exist_ok=True)
     paths = {name: os.fsencode(getattr(record, name)).decode(errors="surrogateescape") for name in _PATHS}
-    with replacing(path) as draft:
-        write_draft(draft, json.dumps(asdict(record) | paths))
+    text = json.dumps(asdict(record) | paths)
+    if can_write_in(path.parent):
+        path.parent.mkdir(exist_ok=True)
+        with replacing(path) as draft:
+            write_draft(draft, text)
+        return
+    if not _in_memory:
+        _in_memory.append(os.memfd_create(_IN_MEMORY))
+    os.pwrite(_in_memory[0], text.encode().ljust(os.fstat(_in_memory[0]).st_size), 0)
 
 
 def record_age(cluster: "Cluster", pid: int) -> float:
@@ -96,7 +107,8 @@ def record_age(cluster: "Cluster", pid: int) -> float:
 
 def remove_record(cluster: "Cluster", pid: int) -> None:
     """Delete a mount's status record."""
-    _record_file(cluster, pid).unlink(missing_ok=True)
+    if (path := _record_file(cluster, pid)).exists():  # On a read-only file system, even a missing file gives an error.
+        path.unlink(missing_ok=True)
 
 
 def records(cluster: "Cluster") -> list[MountRecord]:
@@ -122,7 +134,16 @@ def running_and_abandoned(cluster: "Cluster") -> tuple[list[MountRecord], list[M
                 dead.append(_placed(record, mount))
             else:
                 path.unlink()
+    if not can_write_in(cluster.run_directory):
+        running += _records_in_memory(cluster)
     return running, dead
+
+
+def _records_in_memory(cluster: "Cluster") -> Iterator[MountRecord]:
+    for pid, path in mount_daemons.holding(f"/memfd:{_IN_MEMORY} (deleted)"):
+        with contextlib.suppress(OSError, ValueError, TypeError, RecursionError):
+            if works_in(pid, cluster) and (record := _read_record(path)).pid == pid:
+                yield _placed(record, _mount_in(record))
 
 
 def _mount_in(record: MountRecord) -> Mount | None:

@@ -102,6 +102,8 @@ class ContentStore:
                 remedy = (
                     f"; {chown_remedy(folder, os.geteuid())}" if error.errno == errno.EACCES and os.geteuid() else ""
                 )
+                if error.errno == errno.EROFS:
+                    remedy = "; name another with --contents"
                 raise LocalError(f"contents folder {folder} cannot be used: {error.strerror}{remedy}") from error
             stack.callback(os.close, self._lock_fd)
             self._take_lock(folder)
