@@ -35,7 +35,8 @@ def serve(
     Example:
       qunfs serve c --server 0
 
-    Exit codes: 0 stopped on request, 1 could not start or had to stop (one line says why), 2 wrong usage.
+    Exit codes: 0 stopped on request, 1 could not start or had to stop (one line says why), 2 wrong usage,
+    3 (only under systemd) not restarted, because it has died of the same signal five times in a row.
     """
     from qunfs.daemons.serve_process import ServeRequest, be_replica
     from qunfs.host.processes import SERVER_SET

@@ -168,7 +168,8 @@ def _is_stopped(view: ClusterView) -> bool:
 
 def _how_to_start(view: ClusterView) -> str:
     if _is_stopped(view):
-        return view._text(note("no server runs"), Step(Do.UP, "start them:"))
+        deaths = [note(f"server {server}: {death}") for server, death in view.deaths.items()]
+        return view._text(note("no server runs"), *deaths, Step(Do.UP, "start them:"))
     return view._text(Step(Do.UP, "start what does not run:"))
 
 
@@ -180,6 +181,7 @@ def _print_problems(view: ClusterView, found: Sequence[Problem]) -> None:
     can_start = not failing_to_start(view)
     for one, line in _problem_lines(found):
         is_whole = one.code in (*_UNWRAPPED, Code.FOLDER_LOST) or (can_start and actions_of(one._steps) == {Do.UP})
+        is_whole = is_whole or (can_start and one.code is Code.REPLICA_DOWN and one.server in view.deaths)
         (tell_whole if is_whole else tell)(line)
     if has_upkeep_exited(view) and can_start and not any(Do.UP in actions_of(one._steps) for one in found):
         tell(view._text(note("upkeep (gc, scrubs and snapshots) has exited"), Step(Do.UP, "start it:")))
@@ -231,10 +233,8 @@ def _print_space(status: ClusterStatus) -> None:
     for server, one in report.items():
         if one.rewrite_percent is not None:
             tell(f"replica {server} is rewriting its database: {one.rewrite_percent}% done")
-        elif one.rewrite_failure is not None:
-            is_converting = one.count("conversion_bytes")
-            purpose = "add checksums to its database" if is_converting else "give disk space back"
-            tell(f"replica {server} could not {purpose}: {one.rewrite_failure}")
+        elif one.rewrite_failure is not None and not one.count("conversion_bytes"):  # That is listed as a problem.
+            tell(f"replica {server} could not give disk space back: {one.rewrite_failure}")
 
 
 def _print_mounts(cluster: Cluster, records: Sequence[MountRecord], waiting: str | None) -> None:

@@ -3,6 +3,7 @@
 Its replica starts it with the cluster directory, the server's index (or SET.INDEX), the durability and its own pid.
 """
 
+import faulthandler
 import signal
 import socket
 import sys
@@ -25,6 +26,7 @@ def main(directory: str, server: str, durability: str, parent: str, asked: str =
     for number in (signal.SIGINT, signal.SIGHUP):  # Signals from the terminal are meant for the replica.
         signal.signal(number, signal.SIG_IGN)
     dump_on_signal()
+    faulthandler.enable()
     log_to_standard_error()
     line = socket.socket(fileno=0) if asked else None
     try:

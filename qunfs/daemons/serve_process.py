@@ -6,6 +6,7 @@ import socket
 import threading
 import time
 from collections.abc import Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Literal
@@ -131,7 +132,7 @@ def be_replica(request: ServeRequest) -> int:
     from qunfs.admin.server_groups import check_groups
     from qunfs.cluster import fork_check, load
     from qunfs.daemons.loopback_check import loopback_warnings
-    from qunfs.host import directory_tracking, disks, serve_options
+    from qunfs.host import deaths, directory_tracking, disks, serve_options
 
     cluster = load(request.directory)
     cluster._claim_directory()
@@ -147,10 +148,15 @@ def be_replica(request: ServeRequest) -> int:
         return 0
     cluster = processes.set_to_serve(cluster, request.server)
     cluster.data_directory(request.server)  # This raises LocalError if the cluster has no such server.
-    with processes.registered(cluster, request.server):
+    with processes.registered(cluster, request.server), ExitStack() as stack:
+        throttle = log_to_standard_error()
+        if systemd_notify.is_awaited() and (death := deaths.give_up(cluster, request.server)):
+            text = "server %d is not restarted, because %s; see: qunfs status"
+            logging.getLogger("qunfs.server").error(text, request.server, death)
+            return deaths.GIVEN_UP
+        note_serving = stack.enter_context(deaths.watched(cluster, request.server))
         from qunfs.server import disk_checks, service
 
-        throttle = log_to_standard_error()
         processes.raise_descriptor_limit()  # The block server inherits it.
         cluster = fork_check.checked(cluster).require_set(cluster.server_set)
         if warning := check_groups(cluster, request.server):
@@ -173,6 +179,7 @@ def be_replica(request: ServeRequest) -> int:
         def on_service(started: "Service") -> None:
             # Record cluster.toml as accepted only now that the data and keys are known to match it.
             fork_check.remember(started.cluster, request.server)
+            note_serving()
             if metrics:
                 metrics.follow(started)
 

@@ -22,7 +22,7 @@ from qunfs.base.open_files import open_files
 from qunfs.base.own_code import daemon_environment, module_words, python_command
 from qunfs.base.paths import absolute, make_folder, open_for_appending, open_log, read_small, replacing, write_draft
 from qunfs.base.system_errors import process_remedy
-from qunfs.host import directory_tracking
+from qunfs.host import deaths, directory_tracking
 from qunfs.protocol.model.errors import LocalError
 
 if TYPE_CHECKING:
@@ -292,7 +292,7 @@ def start_and_wait(
                 if other is not None and _is_started_with(other, module, arguments):
                     pids[server] = other
                     continue
-                raise _ended(cluster, server, "did not start", sizes[server])
+                raise _ended(cluster, server, pid, "did not start", sizes[server])
             elif time.monotonic() > end:
                 log = server_log(cluster, server)
                 raise LocalError(f"server {server} does not listen after {START_SECONDS_MAX:.0f} s (log: {log})")
@@ -300,12 +300,14 @@ def start_and_wait(
     for server, pid in listening.items():
         if not _runs(pid):  # A replica may find its store damaged only after it has begun to listen.
             _remove_pid_file(cluster, server, pid)
-            raise _ended(cluster, server, "has stopped again", sizes[server])
+            raise _ended(cluster, server, pid, "has stopped again", sizes[server])
 
 
-def _ended(cluster: "Cluster", server: int, how: str, log_start: int) -> LocalError:
-    """Return the error for a replica that has exited, quoting the last line of its log."""
+def _ended(cluster: "Cluster", server: int, pid: int, how: str, log_start: int) -> LocalError:
+    """Return the error for a replica that has exited, with the signal that ended it or the last line of its log."""
     log = server_log(cluster, server)
+    if (death := deaths.last_death(cluster, server)) and death.pid == pid:
+        return LocalError(f"server {server} {how}: {death}; for the remedy, see: qunfs status DIR")
     reason = tail_of(log, log_start).removeprefix("qunfs: ")
     return LocalError(f"server {server} {how}: {reason} (log: {log})")
 

@@ -29,8 +29,9 @@ from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Final, Protocol
 
-from qunfs.net._causes import NO_ANSWER, UNKNOWN_HOST
-from qunfs.net.addresses import Address, look_up
+from qunfs.net import name_lookups
+from qunfs.net._causes import NO_ANSWER
+from qunfs.net.addresses import Address
 from qunfs.net.connection import RECEIVE, Connection, call_back, flush_each
 from qunfs.net.dialling import Dial
 from qunfs.net.handshake import Dialled, Handshake
@@ -116,9 +117,7 @@ class Reactor:
         """Pending handler calls for closed connections and failed connection attempts."""
         self._readers: list[Callable[[], None]] = []
         """Callbacks from ``add_reader`` that are due in this wake-up."""
-        self._looked_up: SimpleQueue[tuple[Handshake, Sequence[Address], str]] = SimpleQueue()
-        self._addresses: dict[Dialled, Sequence[Address]] = {}
-        """The last DNS result for each target, used when a network outage delays the name server too."""
+        self._looked_up: SimpleQueue[tuple[Handshake, name_lookups.Lookup]] = SimpleQueue()
         self._next_stall_check = self._next_warning = 0.0
         self._polling = False
         self._closing = self._closed = False
@@ -176,12 +175,13 @@ class Reactor:
     def _dial_tcp(self, dialled: Dialled) -> None:
         _, host, port = dialled
         handshake = self._start(self._outbound_channel(), dialled)
-        try:
-            addresses = look_up(host, port, socket.AI_NUMERICHOST)
-        except OSError:
-            threading.Thread(target=self._look_up_name, args=(handshake, host, port), daemon=True).start()
-        else:
+        if addresses := name_lookups.numeric((host, port)):
             handshake.connect(addresses)
+            return
+        last = name_lookups.known((host, port))
+        name_lookups.start((host, port), partial(self._on_looked_up, handshake))
+        if last is not None and last.is_slow and last.addresses:  # The new result then serves the next dial.
+            self._connect(handshake, last.addresses)
 
     def poll(self, timeout_s: float) -> None:
         """Run one wake-up: wait for events (forever if ``timeout_s`` < 0), read, call the handler, and flush."""
@@ -440,7 +440,10 @@ class Reactor:
         for handshake in list(self._handshakes):
             if handshake.deadline > now:
                 break
-            handshake.fail(f"{NO_ANSWER} within {self.network.handshake_seconds_max:g} s")
+            if handshake.has_begun():
+                handshake.fail(f"{NO_ANSWER} within {self.network.handshake_seconds_max:g} s")
+            else:
+                handshake.fail(name_lookups.PENDING)
 
     def _check_for_stalls(self) -> None:
         """Close connections that an outage has stalled, hurry or abort stalled handshakes, and follow our own name."""
@@ -458,8 +461,10 @@ class Reactor:
                 break
             if handshake.has_begun():
                 handshake.hurry()
-            elif handshake.dialled is not None and handshake.dialled in self._addresses:
-                self._connect(handshake, self._addresses[handshake.dialled])
+            elif handshake.dialled is not None:  # A network outage delays the name server too.
+                last = name_lookups.known((handshake.dialled.host, handshake.dialled.port))
+                if last is not None and last.addresses:
+                    self._connect(handshake, last.addresses)
 
     def _watch_listener(self, listener: socket.socket) -> None:
         self.watch_caller(listener.fileno(), RECEIVE, partial(self._on_accept, listener))
@@ -498,12 +503,9 @@ class Reactor:
             listener.accept()[0].close()
         self._spare_fd = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
 
-    def _look_up_name(self, handshake: Handshake, host: str, port: int) -> None:
-        """Resolve a host name and queue the result.  Runs in its own thread, because DNS may be slow."""
-        try:
-            self._looked_up.put((handshake, look_up(host, port, 0), ""))
-        except OSError as error:
-            self._looked_up.put((handshake, (), f"{UNKNOWN_HOST} ({error.strerror})"))
+    def _on_looked_up(self, handshake: Handshake, lookup: name_lookups.Lookup) -> None:
+        """Queue the result of a name lookup.  Runs in the lookup's thread."""
+        self._looked_up.put((handshake, lookup))
         self.wake()
 
     def _on_wake(self, _events: int) -> None:
@@ -511,12 +513,10 @@ class Reactor:
             os.eventfd_read(self._wake_fd)
         with contextlib.suppress(Empty):
             while True:
-                handshake, addresses, reason = self._looked_up.get_nowait()
-                if addresses and handshake.dialled is not None:
-                    self._addresses[handshake.dialled] = addresses
+                handshake, lookup = self._looked_up.get_nowait()
                 if handshake.has_begun():
                     continue
-                if reason:
-                    handshake.fail(reason)
+                if lookup.failure:
+                    handshake.fail(lookup.failure)
                 else:
-                    self._connect(handshake, addresses)
+                    self._connect(handshake, lookup.addresses)

@@ -10,14 +10,15 @@ import sys
 import threading
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from qunfs.base._causes import BLOCK_SERVER_STOPS
 from qunfs.base.own_code import python_command
-from qunfs.base.paths import read_small
+from qunfs.base.paths import read_small, replacing, write_draft
 from qunfs.cluster import Cluster
-from qunfs.host import directory_tracking, disks, processes
+from qunfs.host import deaths, directory_tracking, disks, processes
 from qunfs.protocol.model.errors import LocalError
 
 log = logging.getLogger("qunfs.blocks")
@@ -29,7 +30,7 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 class Supervisor:
-    """A thread that runs a block server process and restarts it whenever it exits."""
+    """A thread that runs a block server process and restarts it when it exits, unless it keeps dying of a signal."""
 
     def __init__(self, cluster: Cluster, server: int, durability: str, line: socket.socket | None = None) -> None:
         """Start the block server.  ``line`` becomes its standard input, over which its metrics are requested."""
@@ -37,6 +38,8 @@ class Supervisor:
         self._command, self._run_directory = python_command(_MODULE), cluster.run_directory
         self._arguments = [cluster.label(server), durability, str(os.getpid()), *(["asked"] if line else [])]
         self._lock, self._stopping = threading.Lock(), threading.Event()
+        self._record = deaths.record_of_blocks(cluster, server).name
+        _allow_restart(cluster, server)
         self._child = self._start()
         self._thread = threading.Thread(target=self._watch, daemon=True)
         self._thread.start()
@@ -56,10 +59,18 @@ class Supervisor:
 
     def _watch(self) -> None:
         pause_s = _PAUSE_FIRST_S / 2
+        like_deaths = last_code = 0
         while True:
             began = time.monotonic()
             code = self._child.wait()
-            has_failed_at_once = code > 0 and time.monotonic() - began < _PAUSE_MAX_S
+            ran_s = time.monotonic() - began
+            # Operators also kill sound servers, so only a kill just after the start counts.
+            is_soon = ran_s < (_PAUSE_MAX_S if code == -signal.SIGKILL else deaths.SOON_S)
+            like_deaths = like_deaths + 1 if is_soon and code == last_code else 1
+            last_code = code
+            if code < 0 and like_deaths >= deaths.DEATHS_MAX and not self._stopping.is_set():
+                self._give_up(signal.strsignal(-code) or str(-code))
+            has_failed_at_once = code > 0 and ran_s < _PAUSE_MAX_S
             pause_s = min(_PAUSE_MAX_S, 2 * pause_s) if has_failed_at_once else _PAUSE_FIRST_S
             self._stopping.wait(pause_s)
             with self._lock:
@@ -70,6 +81,23 @@ class Supervisor:
                     self._child = self._start()
                 except OSError as error:
                     log.error("block server %d cannot be started: %s", self._server, error)
+
+    def _give_up(self, cause: str) -> None:
+        """Record why the block server is not restarted, and wait until a command deletes that record."""
+        log.error("block server %d keeps dying of a signal (%s), and is not restarted", self._server, cause)
+        try:
+            with replacing(directory_tracking.now(self._run_directory) / self._record) as draft:
+                write_draft(draft, cause)
+        except OSError:  # Nobody could ask for a restart, so only slow down.
+            self._stopping.wait(_PAUSE_MAX_S)
+        while os.path.exists(directory_tracking.now(self._run_directory) / self._record):
+            if self._stopping.wait(_PAUSE_FIRST_S):
+                return
+
+
+def _allow_restart(cluster: Cluster, server: int) -> None:
+    with suppress(OSError):
+        deaths.record_of_blocks(cluster, server).unlink()
 
 
 def serve_alone(cluster: Cluster) -> None:
@@ -114,12 +142,18 @@ def block_pid(cluster: Cluster, server: int) -> int | None:
 
 
 def require_running(cluster: Cluster, servers: Sequence[int]) -> None:
-    """Wait until these block servers are listening.  Raise LocalError if one fails or takes too long."""
+    """Wait until these block servers are listening.  Raise LocalError if one fails or takes too long.
+
+    One that is no longer restarted gets another try.
+    """
     end = time.monotonic() + processes.START_SECONDS_MAX
     for server in servers:
         path = processes.server_log(cluster, server)
         before = processes.tail_of(path)
+        _allow_restart(cluster, server)
         while block_pid(cluster, server) is None:
+            if death := deaths.death_of_blocks(cluster, server):
+                raise LocalError(f"block server {server} does not listen: {death}; see: qunfs status DIR")
             if missing := disks.why_missing(cluster, cluster.blocks_directory(server)):
                 raise LocalError(f"block server {server} does not listen: {missing}")
             last = processes.tail_of(path)

@@ -4,8 +4,8 @@ import socket
 
 import pytest
 
-from qunfs.admin.health.replicas import cause_of
-from qunfs.net import dialling, listeners
+from qunfs.admin.health.replicas import NO_NAME_SERVICE, cause_of
+from qunfs.net import dialling, listeners, name_lookups
 from qunfs.net.limits import DEFAULT_NETWORK_LIMITS
 from qunfs.net.reactor import LOOK_S, TOO_MANY
 from qunfs.net.tls import Peer
@@ -38,6 +38,7 @@ def records(monkeypatch):
         return [(family, socket.SOCK_STREAM, 0, "", address) for family, address in found]
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    monkeypatch.setattr(name_lookups, "_known", {})
     return found
 
 
@@ -64,7 +65,7 @@ def dial(bench):
     """Return a client that has dialled NAME, and whose first address has had its head start."""
     client = bench.client()
     client.reactor.dial(SERVER, NAME, 0)
-    bench.until(lambda: client.reactor._addresses, client)
+    bench.until(lambda: all(one.has_begun() for one in client.reactor._handshakes), client)
     bench.now += LOOK_S
     client.poll()
     return client
@@ -165,3 +166,19 @@ def test_a_server_follows_its_name_but_always_keeps_an_address(bench, records):
     assert after_change_to("127.0.0.3") == ["127.0.0.3"]
     records[:] = [at("127.0.0.3", port)]
     assert outcome(bench, dial(bench), server) == ["connected"]
+
+
+def test_a_dial_does_not_wait_again_for_a_slow_name_server(bench, records, monkeypatch):
+    server, client = bench.server(0), bench.client()
+    name_lookups._known[NAME, 0] = name_lookups.Lookup([at(port=bench.ports[SERVER])], "", is_slow=True)
+    monkeypatch.setattr(name_lookups, "_run", lambda *_: None)
+    client.reactor.dial(SERVER, NAME, 0)
+    assert outcome(bench, client, server) == ["connected"]
+
+
+def test_a_lookup_that_never_ends_is_not_the_servers_time_out(bench, records, monkeypatch):
+    monkeypatch.setattr(name_lookups, "_run", lambda *_: None)
+    (client := bench.client()).reactor.dial(SERVER, NAME, 0)
+    bench.now += DEFAULT_NETWORK_LIMITS.handshake_seconds_max
+    assert outcome(bench, client) == ["dial failed"]
+    assert cause_of(client.dial_failures[0][1]) == NO_NAME_SERVICE

@@ -9,7 +9,7 @@ import pytest
 
 from qunfs.client.driver import base as driver
 from qunfs.cluster import Cluster
-from qunfs.net import reactor
+from qunfs.net import name_lookups, reactor
 from qunfs.net.connection import Connection
 from qunfs.net.limits import NetworkLimits
 from qunfs.net.tcp import CUT
@@ -142,7 +142,7 @@ def test_a_cut_in_the_middle_of_a_handshake_ends_it(bench: PeerFactory) -> None:
 
 @pytest.mark.pure
 def test_a_name_server_that_is_cut_off_holds_up_no_call(bench: PeerFactory, monkeypatch: pytest.MonkeyPatch) -> None:
-    look_up, answers = reactor.look_up, threading.Event()
+    look_up, answers = name_lookups.look_up, threading.Event()
 
     def by_name(host: str, port: int, flags: int) -> Any:
         if flags:
@@ -150,7 +150,8 @@ def test_a_name_server_that_is_cut_off_holds_up_no_call(bench: PeerFactory, monk
         answers.wait(2 * HANG_SECONDS)
         return look_up("127.0.0.1", port, 0)
 
-    monkeypatch.setattr(reactor, "look_up", by_name)
+    monkeypatch.setattr(name_lookups, "look_up", by_name)
+    monkeypatch.setattr(name_lookups, "_known", {})
     server, client = bench.server(0), bench.client()
     bench.stack.callback(answers.set)
     answers.set()

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from qunfs.net import reactor as reactor_module
+from qunfs.net import name_lookups
 from qunfs.net.connection import send_each
 from qunfs.net.handshake import Handshake
 from qunfs.net.limits import NetworkLimits
@@ -388,7 +388,7 @@ def test_reconnect_after_the_server_restarts(bench: Any) -> None:
 @pytest.mark.pure
 def test_a_host_name_is_looked_up_beside_the_loop(bench: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """Numeric look-ups fail for names; all addresses of a name are called in turn."""
-    look_up, answered = reactor_module.look_up, threading.Event()
+    look_up, answered = name_lookups.look_up, threading.Event()
     with socket.create_server(("127.0.0.1", 0)) as dead:
         dead_port = dead.getsockname()[1]
 
@@ -398,7 +398,7 @@ def test_a_host_name_is_looked_up_beside_the_loop(bench: Any, monkeypatch: pytes
             return look_up("127.0.0.1", dead_port, 0) + look_up("127.0.0.1", port, 0)
         return look_up(host, port, flags)
 
-    monkeypatch.setattr(reactor_module, "look_up", slow_look_up)
+    monkeypatch.setattr(name_lookups, "look_up", slow_look_up)
     server, client = bench.server(0), bench.client()
     client.reactor.dial(server.peer, "replica.example", bench.ports[server.peer])
     client.poll()
@@ -411,7 +411,7 @@ def test_an_unknown_host_name_fails_the_dial(bench: Any, monkeypatch: pytest.Mon
     def no_look_up(host: str, port: int, flags: int) -> Any:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
-    monkeypatch.setattr(reactor_module, "look_up", no_look_up)
+    monkeypatch.setattr(name_lookups, "look_up", no_look_up)
     client = bench.client()
     client.reactor.dial(Peer("server", 0), "nowhere.example", 1)
     bench.until(lambda: client.dial_failures, client)
@@ -462,7 +462,7 @@ def test_an_end_outside_poll_wakes_the_loop(bench: Any) -> None:
 def test_a_failed_dial_inside_a_handler_is_told_in_the_next_wakeup(bench: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """A caller that dials again at once must not starve the rest."""
     client = bench.client()
-    monkeypatch.setattr(reactor_module, "look_up", lambda host, port, flags: [])
+    monkeypatch.setattr(name_lookups, "look_up", lambda host, port, flags: [])
     redial = client.on_dial_failed
 
     def on_dial_failed(peer: Peer, reason: str) -> None:

@@ -17,6 +17,7 @@ from qunfs.client.vfs.lost_folders import KnownFolder
 from qunfs.host import disks
 from qunfs.maintenance.snapshots.catalog import CatalogEntry
 from qunfs.maintenance.upkeep.schedule import JobRecord
+from qunfs.net import name_lookups
 from qunfs.net.blocks.messages import CatalogRow, Usage
 
 NOW, DAY = 4_000_000_000, 86400
@@ -24,12 +25,12 @@ FULL = Usage(NOW * 10**9, 0, 0, 0, 1 << 40, {})
 SNAPSHOT = CatalogRow(bytes(32), 1, False, NOW * 10**9, (NOW + DAY) * 10**9)
 
 
-def view_of(made, replicas=None, blocks=None, **fields):
+def view_of(made, replicas=None, blocks=None, why=None, **fields):
     """Return a view in which only the given answers differ from healthy ones.  None stands for no answer."""
     healthy = {"file_version": made.version, "clock_ahead_s": 0.0, "uptime_s": DAY, "clients": [1]}
     healthy |= {"protocol": made.protocol, "newest_protocol": made.protocol}
     changes = [(replicas or {}).get(server, {}) for server in range(made.n)]
-    status = ClusterStatus(made, [None if change is None else healthy | change for change in changes])
+    status = ClusterStatus(made, [None if change is None else healthy | change for change in changes], why)
     store = BlockServerStatus(True, None, FULL._replace(free=1 << 40), 0, [SNAPSHOT])
     stores = {server: replace(store, **(blocks or {}).get(server, {})) for server in range(made.n)}
     return ClusterView(status, NOW, blocks=stores, **{"records": PublishedRecords(True), **fields})
@@ -61,6 +62,9 @@ CASES = {
     "DATA_DELETED": {"replicas": {0: {"files_deleted": True}}},
     "DATA_DAMAGED": {"replicas": {0: {"damaged_objects": 5}}},
     "DATA_REPAIRED": {"replicas": {0: {"repairs_since_empty": 1}}},
+    "CONVERSION_WAITING": {"replicas": {0: {"conversion_bytes": 9 << 30, "bytes_free": 8 << 30}}},
+    "CONVERSION_FAILED": {"replicas": {0: {"conversion_bytes": 1, "rewrite_failure": "rewrite is in the way"}}},
+    "NAME_LOOKUP_FAILED": {"replicas": {0: None}, "why": {0: name_lookups.PENDING}},
     "CLOCK_WRONG": {"replicas": {0: {"clock_ahead_s": 3600.0}}},
     "LINK_BROKEN": {"replicas": {0: {"unreached": [(1, "timed out")]}}},
     "SERVER_LIES": {"mounts": [mount(suspects=[{"server": 0, "proof": True}])]},

@@ -28,12 +28,16 @@ def advised(view: ClusterView) -> list[Problem]:
 
 def _possible_steps(view: ClusterView, one: Problem) -> Steps:
     """Return a problem's steps, or others if one of them would fail now."""
-    return _other_steps(view, one) or one._steps
+    others = _other_steps(view, one)
+    if others and one.code is Code.REPLICA_DOWN and one.server in view.deaths:
+        return *(step for step in one._steps if step.action is Do.OTHER), *others
+    return others or one._steps
 
 
 def failing_to_start(view: ClusterView) -> list[int]:
     """Return the servers for which ``qunfs up`` would fail on this machine."""
-    return sorted({*view.missing_disks, *view.unreadable, *_stuck(view)})
+    dying = [server for server, death in view.deaths.items() if death.is_chronic]
+    return sorted({*view.missing_disks, *view.unreadable, *dying, *_stuck(view)})
 
 
 def _stuck(view: ClusterView) -> set[int]:

@@ -65,6 +65,8 @@ class Code(Enum):
         Step(Do.FROM_NOTHING, "then:"),
     )
     DATA_DAMAGED = WARNING, METADATA, note("check its disk"), Step(Do.REBUILD, condition="it does not repair itself")
+    CONVERSION_WAITING = WARNING, NONE, note("free space on its disk"), note("it tries again within two minutes")
+    CONVERSION_FAILED = WARNING, NONE, note("remove that cause"), note("it tries again within two minutes")
     CLOCK_WRONG = WARNING, VOTES, note("set its clock")
     LINK_BROKEN = WARNING, VOTES, note("check the network between them, and their logs, before you stop a server")
     SERVER_LIES = (
@@ -139,6 +141,8 @@ class Code(Enum):
         note("copy that file here"),
         Step(Do.RESIZE, "finish the resize on the machine that began it:", joint=OR),
     )
+    # The server may well be healthy, but no command may count on that.
+    NAME_LOOKUP_FAILED = UNKNOWN, VOTES | METADATA | BLOCKS, note("check this machine's name servers")
     SCRUB_UNKNOWN = UNKNOWN, NONE, Step(Do.SCRUB, "when operations work, run:", argument="--quick")
     NO_CONTENTS_KEY = UNKNOWN, NONE, note("copy contents.key from another client's folder, or from your backup")
     NO_CLIENT_KEYS = UNKNOWN, NONE, note("run this command on a client's machine to see those")

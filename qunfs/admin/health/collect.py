@@ -17,6 +17,7 @@ from qunfs.admin.health.replicas import (
     ClusterStatus,
     cut_off,
     require_admitted,
+    require_name_service,
     suspects,
     what_is_missing,
 )
@@ -34,7 +35,7 @@ from qunfs.client.blocks.encryption import ContentsCipher
 from qunfs.client.driver.registers import open_registers
 from qunfs.client.driver.timeouts import ROUND_TRIPS, move_on_if_stalled
 from qunfs.cluster import Cluster, load
-from qunfs.host import disks, mounts
+from qunfs.host import deaths, disks, mounts
 from qunfs.host.serve_options import _Cause, _last_failure
 from qunfs.maintenance.snapshots.catalog import CatalogEntry, parse_head_untrusted
 from qunfs.maintenance.snapshots.schedule import JOB as SNAPSHOT
@@ -107,10 +108,13 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
     if view.probe and cluster.client(client).rights != "rw":
         raise LocalError(f"{client} may only read: check with a --client that may write")
 
+    direct_queries.look_up_servers(cluster)
+
     def ask_replicas() -> None:
         if not view.status.replicas:
             view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
         require_admitted(cluster, view.status.why)
+        require_name_service(view.status)
         # Query again: a client that seems connected to only some replicas may have been exiting.
         if any(cut_off(view.status)) and not view.probe:
             view.status = direct_queries.status_as(cluster, keys, range(cluster.n), seconds)
@@ -154,6 +158,7 @@ def _fill(view: ClusterView, keys: TlsIdentity, seconds: float, client: str | No
     view.rows, (view.mounts, killed) = view.status.rows(), mounts.running_and_abandoned(cluster)
     view.killed_mounts = [(record, mounts.ending(Path(record.mountpoint))) for record in killed]
     _inspect_disks(view)
+    _inspect_deaths(view)
 
 
 def _inspect_disks(view: ClusterView) -> None:
@@ -167,11 +172,32 @@ def _inspect_disks(view: ClusterView) -> None:
             for directory in disks.directories_of(cluster, server):
                 if why := disks.why_missing(cluster, directory, empty=is_unused):
                     view.missing_disks.setdefault(server, why)
-        if failure and failure.cause in (_Cause.UNREADABLE, _Cause.NEWEST_LOST):
-            with suppress(OSError):  # The failure is outdated if the data has been changed since.
-                if all(path.stat().st_ctime <= failure.source.stat().st_mtime for path in (data, *data.iterdir())):
-                    view.unreadable[server] = failure.message
-                    view._only_lost_newest[server] = failure.cause is _Cause.NEWEST_LOST
+        is_about_data = failure is not None and failure.cause in (_Cause.UNREADABLE, _Cause.NEWEST_LOST)
+        if failure and is_about_data and _is_unchanged_since(data, failure.source):
+            view.unreadable[server] = failure.message
+            view._only_lost_newest[server] = failure.cause is _Cause.NEWEST_LOST
+
+
+def _inspect_deaths(view: ClusterView) -> None:
+    """Record in ``view`` which of this machine's replicas and block servers are down because of a signal."""
+    cluster = view.cluster
+    for server, row in enumerate(view.rows):
+        if row["pid"] and (death := deaths.death_of_blocks(cluster, server)):
+            view.deaths_of_blocks[server] = death
+        if row["state"] == NOT_RUNNING and (death := deaths.last_death(cluster, server)):
+            if death.is_chronic and death.cause != deaths.KILLED:
+                if not _is_unchanged_since(cluster.data_directory(server), deaths.record_of(cluster, server)):
+                    continue
+                view.unreadable[server] = str(death)
+            view.deaths[server] = death
+
+
+def _is_unchanged_since(data: Path, record: Path) -> bool:
+    """Return whether the record of a failure still applies, because nobody has touched the data since."""
+    try:
+        return all(path.stat().st_ctime <= record.stat().st_mtime for path in (data, *data.iterdir()))
+    except OSError:
+        return False
 
 
 def _ask_again_if_slow(view: ClusterView, keys: TlsIdentity, seconds: float) -> None:

@@ -9,6 +9,8 @@ from typing import Any, Final
 from qunfs.admin.health.replicas import ClusterStatus, cause_of
 from qunfs.client.driver.timeouts import ROUND_TRIPS, LinkMonitor
 from qunfs.cluster import Cluster
+from qunfs.host.processes import replica_pid
+from qunfs.net import name_lookups
 from qunfs.net._causes import MALFORMED
 from qunfs.net.blocks import messages
 from qunfs.net.connection import Connection
@@ -41,6 +43,16 @@ def keys_here(cluster: Cluster, client: str | None) -> TlsIdentity:
         if client is not None or (keys := server_keys(cluster)) is None:
             raise
         return keys
+
+
+def look_up_servers(cluster: Cluster) -> None:
+    """Look up the servers' names before any timeout begins, so that a slow name server is not taken for their fault."""
+    name_lookups.look_up_ahead(
+        (one.host, port)
+        for one in cluster.servers
+        if cluster.local_directory(one.index) is None or replica_pid(cluster, one.index) is None
+        for port in ((one.port, one.block_port) if cluster.replicates_contents else (one.port,))
+    )
 
 
 def status_of_others(cluster: Cluster, server: int) -> ClusterStatus:
@@ -88,6 +100,7 @@ class RequestBatch:
     def run(self, cluster: Cluster, keys: TlsIdentity, servers: Iterable[int], to_blocks: bool) -> None:
         """Send the requests, and wait until each server has replied, failed or timed out."""
         cluster._require_original()
+        look_up_servers(cluster)
         with closing(Reactor(self, keys, cluster.peers, messages.LIMITS if to_blocks else DEFAULT_LIMITS)) as reactor:
             self._undialled = sorted(servers)
             self._awaited = dict.fromkeys(self._undialled, time.monotonic())
@@ -95,6 +108,11 @@ class RequestBatch:
             # If more live servers are late than can be faulty, their disks are slow.  Allow the time for each request.
             if cluster.quorums.exceeds_faulty(mask_of([one for one in self._awaited if one in self.connected_at])):
                 self._wait(reactor, cluster, to_blocks, self._seconds * len(self._requests))
+            for server in set(self._awaited).difference(self.connected_at):
+                address = cluster.servers[server]
+                lookup = name_lookups.known((address.host, address.block_port if to_blocks else address.port))
+                if lookup is not None and not lookup.addresses:
+                    self.why[server] = lookup.failure
             self._awaited.clear()
 
     def _wait(self, reactor: Reactor, cluster: Cluster, to_blocks: bool, seconds: float) -> None:

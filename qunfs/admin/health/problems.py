@@ -12,7 +12,8 @@ from qunfs.admin.health.codes import CRITICAL, UNKNOWN, WARNING, Code, Problem, 
 from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.admin.health.view import ClusterView, ResizeStage, level_of
 from qunfs.base._steps import OR, Do, Step, Steps, note
-from qunfs.base.formatting import counted, named
+from qunfs.base.formatting import counted, named, size
+from qunfs.host.deaths import KILLED, Death
 from qunfs.host.mounts import EXPIRED, REFUSED
 from qunfs.maintenance.snapshots.schedule import is_last_expiring, is_missed
 from qunfs.maintenance.upkeep import _missing_blocks
@@ -32,6 +33,8 @@ _GROWTH_MARGIN: Final = 4
 _SNAPSHOT_SHARE: Final = 0.05
 """Share of a block server's disk that snapshots alone must hold to be blamed.  Dropping them cannot be undone."""
 _CANNOT_FINISH: Final = (note("it cannot finish"), Step(Do.SALVAGE, "stop the servers, and run:"))
+_WAITS_TO_CONVERT: Final = "waits for free space to add checksums to its database"
+_CANNOT_CONVERT: Final = "could not add checksums to its database"
 _UNACKNOWLEDGED: Final = "serves, but too few others have noted how recent its data is"
 
 
@@ -131,15 +134,40 @@ def _of_service(view: ClusterView) -> Iterator[Problem]:
 def _silent(code: Code, noun: str, server: int, reason: str | None, view: ClusterView) -> Problem:
     """Return the problem for a replica or block server that does not reply, with its cause and remedy."""
     cause = replicas.cause_of(reason)
+    if cause == replicas.NO_NAME_SERVICE:
+        return Problem(Code.NAME_LOOKUP_FAILED, server, f"this machine cannot look up the name of server {server}")
     steps = replicas._STEPS.get(cause, ())
     if why := view.missing_disks.get(server):
         steps = why.steps
+    elif death := view.deaths.get(server):
+        steps = _after_death(death)
+    elif code is Code.BLOCK_SERVER_DOWN and (death := view.deaths_of_blocks.get(server)):
+        steps = _after_deaths_of_blocks(view, server, death)
     elif server in view.unreadable:
         steps = (note("it cannot use its data"), Step(Do.FROM_NOTHING, "see its log, check its disk, then run:"))
     elif view.rows and view.rows[server]["state"] == replicas.NOT_RUNNING:
         steps = (Step(Do.UP, "start what does not run:"),)
     is_plain = cause in (replicas._REFUSED, replicas._TIMED_OUT)
     return _about(code, noun, server, cause, "" if is_plain else str(reason), steps)
+
+
+def _after_death(death: Death) -> Steps:
+    """Return the remedy for a replica that a signal has ended."""
+    if not death.is_chronic:
+        return note(str(death)), Step(Do.UP, "start what does not run:")
+    if death.cause == KILLED:
+        return note(str(death)), note("give it more memory, or end what kills it, before you start it again")
+    checks = note("see its log, and check its disk, free space and memory")
+    return note(str(death)), checks, Step(Do.FROM_NOTHING, condition="its data is the cause")
+
+
+def _after_deaths_of_blocks(view: ClusterView, server: int, death: Death) -> Steps:
+    """Return the remedy for a block server that is no longer restarted."""
+    steps = [note(str(death)), note("see its replica's log, and check its disk, free space and memory")]
+    others_are_whole = all(one.is_up and not one.losses for other, one in view.blocks.items() if other != server)
+    if death.cause != KILLED and copies(view.cluster.quorums) > 1 and others_are_whole:
+        steps.append(note(f"move the files in {view.cluster.blocks_directory(server)} elsewhere", "they are the cause"))
+    return (*steps, Step(Do.UP, "when the cause is gone:"))
 
 
 def _of_replicas(view: ClusterView) -> Iterator[Problem]:
@@ -171,6 +199,12 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
         damage = f"{name} has damaged data in {counted(damaged, 'object')}"
         progress, outdated = replicas.progress(server, replica), f"{name} uses version {version}, not {latest}"
         lacks_registers = replica.is_ready and replica.lacks_registers is not None
+        needed, free = replica.count("conversion_bytes"), replica.count("bytes_free")
+        is_idle = needed > 0 and replica.rewrite_percent is None
+        lacks_room = is_idle and "bytes_free" in replica.values and free < needed
+        has_failed = is_idle and not lacks_room and replica.rewrite_failure is not None
+        shortage = f"{name} {_WAITS_TO_CONVERT}: it needs {size(int(needed))}, and has {size(int(free))}"
+        failure = f"{name} {_CANNOT_CONVERT}: {replica.rewrite_failure}"
         rules = {
             "clock": (Code.CLOCK_WRONG, server in status.wrong_clocks, clocks.get(server, "")),
             "is learning its data from the others": (Code.REPLICA_REBUILDING, replica.is_rebuilding, progress),
@@ -182,6 +216,8 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
             "its files were deleted, or hidden by a mount": (Code.DATA_DELETED, replica.has_deleted_files, ""),
             "has damaged data": (Code.DATA_DAMAGED, damaged > 0, damage),
             "has repaired damaged data": (Code.DATA_REPAIRED, replica.count("repairs_since_empty") > 0, ""),
+            _WAITS_TO_CONVERT: (Code.CONVERSION_WAITING, lacks_room, shortage),
+            _CANNOT_CONVERT: (Code.CONVERSION_FAILED, has_failed, failure),
             "goes by an older cluster.toml": (Code.CONFIG_OUTDATED, version < latest, outdated),
             "goes by a fork of this machine's cluster.toml": (Code.CONFIG_FORKED, server in forks, ""),
         }
@@ -266,7 +302,8 @@ def _of_block_servers(view: ClusterView) -> Iterator[Problem]:
     noun = "block server"
     for server, state in view.blocks.items():
         if not state.is_up:
-            yield _silent(Code.BLOCK_SERVER_DOWN, noun, server, state.reason, view)
+            if view.status.cause(server) != replicas.NO_NAME_SERVICE:  # Otherwise that is the one problem.
+                yield _silent(Code.BLOCK_SERVER_DOWN, noun, server, state.reason, view)
         elif state.is_full:
             yield _about(Code.BLOCK_DISK_FULL, noun, server, "disk full")
         elif server in failures:

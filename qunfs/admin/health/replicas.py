@@ -59,6 +59,7 @@ CLOCK: Final = "clock"
 OTHER_RELEASE: Final = "another release"
 SEALED: Final = "sealed"
 CLOSED: Final = "not open yet"
+NO_NAME_SERVICE: Final = "name lookup failed"
 _OTHER: Final = "unreachable"
 _REFUSED: Final = "refused"
 _TIMED_OUT: Final = "time-out"
@@ -66,6 +67,7 @@ _SIGNS: Final = {
     SEALED: [resize_gate.SEALED],
     CLOSED: [resize_gate.CLOSED],
     TOO_MANY: [TOO_MANY],
+    NO_NAME_SERVICE: [_causes.NO_NAME_SERVICE],
     _REFUSED: [_CONNECTION_REFUSED],
     _TIMED_OUT: [_causes.NO_ANSWER, "timed out"],
     "wrong certificate": [UNKNOWN_CERTIFICATE, _causes.OTHER_PEER, _causes.STRANGER],
@@ -89,6 +91,7 @@ _STEPS: Final[dict[str, Steps]] = {
     ),
     "another cluster.toml": (note("bring it the newest file and run qunfs accept, unless this client was removed"),),
     OTHER_RELEASE: (note("it, or this program, is too old for the cluster's protocol"), Step(Do.UPGRADE, "see:")),
+    NO_NAME_SERVICE: (note("check this machine's name servers"),),
     "unknown host": (note("check the name in cluster.toml, and the name service"),),
 }
 REMEDIES: Final = {cause: _steps.text_of(steps) for cause, steps in _STEPS.items()}
@@ -198,6 +201,15 @@ class ClusterStatus:
                     row |= {} if has_data(self.cluster, server) else {"lacks_data": "empty"}
             rows.append(row)
         return rows
+
+
+def require_name_service(status: ClusterStatus) -> None:
+    """Raise LocalError if a quorum depends on replicas whose names cannot be looked up.  They may well be healthy."""
+    unknown = [server for server in status.silent() if status.cause(server) == NO_NAME_SERVICE]
+    quorums, heard = status.cluster.quorums, mask_of(list(status.replicas))
+    if quorums.lacking(heard) and not quorums.lacking(heard | mask_of(unknown)):
+        hosts = ", ".join(sorted({status.cluster.servers[server].host for server in unknown}))
+        raise LocalError(f"this machine cannot look up {hosts}, because no name server replies; see /etc/resolv.conf")
 
 
 def has_data(loaded: Cluster, server: int) -> bool:

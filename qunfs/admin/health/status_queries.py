@@ -5,6 +5,7 @@ from typing import Any, Final, TypeVar
 
 import trio
 
+from qunfs.admin.health.direct_queries import look_up_servers
 from qunfs.admin.health.replicas import REFUSED_S, ClusterStatus, clock_correction_s, clock_warnings
 from qunfs.base.exception_groups import main_error
 from qunfs.client.driver.client import QuClient, open_client, use_time_of_replicas
@@ -71,6 +72,7 @@ def with_client(loaded: Cluster, client: str | None, work: Callable[[QuClient], 
         async with open_client(loaded, client, REGISTRY, view=View.REPLICAS, follows=False) as core:
             return await work(core)
 
+    look_up_servers(loaded)
     try:
         return trio.run(run)
     except BaseExceptionGroup as group:

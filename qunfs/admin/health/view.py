@@ -10,6 +10,7 @@ from qunfs.base._steps import Remedy, Step, Steps, text_of, without_admin
 from qunfs.base.formatting import counted
 from qunfs.client.vfs.lost_folders import KnownFolder
 from qunfs.cluster import Client, Cluster
+from qunfs.host.deaths import Death
 from qunfs.host.mounts import MountRecord
 from qunfs.maintenance.snapshots.catalog import CatalogEntry, believed, redated
 from qunfs.maintenance.upkeep.notices import Notice
@@ -112,6 +113,10 @@ class ClusterView:
     """The last message of each of this machine's replicas that has stopped because it cannot use its data."""
     _only_lost_newest: dict[int, bool] = field(default_factory=dict)
     """Whether each of those has recorded that it may only have lost its newest operations."""
+    deaths: dict[int, Death] = field(default_factory=dict)
+    """This machine's stopped replicas that a signal has ended.  One that crashes at each start is also unreadable."""
+    deaths_of_blocks: dict[int, Death] = field(default_factory=dict)
+    """This machine's block servers that their replicas no longer restart."""
 
     @property
     def cluster(self) -> Cluster:

@@ -1,5 +1,6 @@
 """Broken handling of host names with several addresses."""
 
+from qunfs.admin.health import replicas
 from qunfs.net.addresses import own_addresses
 from qunfs.net.dialling import Dial
 from qunfs.net.listeners import TcpListeners
@@ -26,3 +27,13 @@ def listens_on_one_address() -> None:
 def keeps_its_first_address() -> None:
     """A server resolves its name only when it starts."""
     returns(TcpListeners._look_up, None)
+
+
+@mutant(
+    "a slow name lookup is not a server's fault",
+    "docs/reference/troubleshooting.md, a server takes no part",
+    "tests/admin/health/test_name_service.py::test_a_dead_name_service_is_blamed_on_this_machine",
+)
+def blames_the_servers() -> None:
+    """Status calls the cluster down although it could ask no server."""
+    returns(replicas.require_name_service, None)

@@ -4,7 +4,7 @@ from qunfs.admin import _stopped_cluster, rebuild, upgrade
 from qunfs.admin.health import advice, stop_safety, view
 from qunfs.base._steps import Do
 from qunfs.client.driver.client import QuClient
-from qunfs.host import serve_options
+from qunfs.host import deaths, serve_options
 from qunfs.protocol.client import server_incarnations
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import replace, returns, wrap
@@ -180,3 +180,13 @@ def a_confined_client_gets_all_advice() -> None:
 def the_log_decides_the_advice() -> None:
     """Some words in the log make status advise giving up good data."""
     returns(serve_options._record, None)
+
+
+@mutant(
+    "a server that keeps dying is not restarted for ever",
+    "docs/reference/troubleshooting.md, a server takes no part",
+    "tests/host/test_deaths.py::test_automatic_restarts_end_and_the_next_start_is_tried",
+)
+def restarts_never_end() -> None:
+    """A replica that crashes at each start is restarted by systemd without end."""
+    returns(deaths.give_up, None)

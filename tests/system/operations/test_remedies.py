@@ -3,6 +3,7 @@
 import re
 import shlex
 import shutil
+import signal
 from contextlib import ExitStack, suppress
 from itertools import combinations_with_replacement
 
@@ -33,6 +34,7 @@ FAULTS = (
     "bad_row",
     "deleted",
     "liar",
+    "crashed",
 )
 NAMES = [b"%d" % number for number in range(8)]
 
@@ -52,6 +54,10 @@ def inflict(made, server, fault):
     if fault == "liar":
         proof = {name: kind() for name, kind in PROOF_FIELDS.items()} | {"server": server, "proof": True}
         proofs.remember(made, collect_servers(made).status.incarnations(), [proof])
+        return
+    if fault == "crashed":
+        processes.send_signal(pid := processes.replica_pid(made, server), signal.SIGABRT)
+        assert not processes.wait_gone([pid], 60)
         return
     processes.stop(made, [server])
     for lost in {"lost_disk": [data, blocks], "lost_blocks": [blocks]}.get(fault, ()):

@@ -1,0 +1,169 @@
+"""Record whether a server died of a signal, and how often in a row.
+
+Nothing may be waiting for a replica's exit status, so it keeps the record itself, in ``DIR/run/server-I.life``.  The
+first line says that it runs, until it ends in an orderly way.  If it crashes, :mod:`faulthandler` appends the cause and
+the stacks.  A running replica without a process or such a report was killed.
+"""
+
+import faulthandler
+import json
+import logging
+import os
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import asdict, dataclass, replace
+from enum import StrEnum
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from qunfs.base.paths import give_to_owner, read_small
+
+if TYPE_CHECKING:
+    from qunfs.cluster import Cluster
+
+log = logging.getLogger("qunfs.server")
+
+KILLED: Final = "Killed"
+SOON_S: Final = 600.0
+"""A death after a longer run has nothing to do with the start, and counts as the first."""
+DEATHS_MAX: Final = 5
+"""After so many like deaths in a row, a server is no longer restarted automatically."""
+GIVEN_UP: Final = 3
+"""The exit code with which a replica tells systemd not to restart it."""
+_LINE_BYTES: Final = 256
+"""The first line has a fixed length, so that it can be overwritten on a full disk."""
+_FATAL: Final = "Fatal Python error: "
+
+
+class _Stage(StrEnum):
+    STARTING = "starting"
+    SERVING = "serving"
+    ENDED = "ended"
+    GIVEN_UP = "given up"
+
+
+@dataclass(frozen=True, slots=True)
+class _Life:
+    """The first line of the record.  ``deaths`` processes in a row have died of ``cause`` before this one."""
+
+    pid: int
+    since: float
+    stage: str
+    deaths: int = 0
+    cause: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Death:
+    """The end of a server's latest process by a signal, which ``cause`` describes as strsignal(3) does."""
+
+    cause: str
+    times: int
+    is_chronic: bool
+    """Whether another start will probably end in the same way."""
+    pid: int = 0
+    stacks: str = ""
+    is_given_up: bool = False
+
+    def __str__(self) -> str:
+        often = f" {self.times} times in a row" if self.times > 1 else ""
+        return f"it died of a signal ({self.cause}){often}"
+
+
+def record_of(cluster: "Cluster", server: int) -> Path:
+    """Return the path of a replica's record."""
+    return cluster.run_directory / f"server-{cluster.label(server)}.life"
+
+
+def last_death(cluster: "Cluster", server: int) -> Death | None:
+    """Return how a replica that does not run has died, or None if no signal is known to have ended it."""
+    path = record_of(cluster, server)
+    with suppress(OSError, ValueError, TypeError):
+        line, _, report = read_small(path).decode(errors="replace").partition("\n")
+        return _death_in(_Life(**json.loads(line)), report.strip(), path.stat().st_mtime)
+    return None
+
+
+def _death_in(life: _Life, report: str, written_at: float) -> Death | None:
+    if life.stage == _Stage.ENDED:
+        return None
+    if life.stage == _Stage.GIVEN_UP:
+        return Death(life.cause, life.deaths, True, life.pid, report, is_given_up=True)
+    cause = report.partition("\n")[0].removeprefix(_FATAL)[:40] or KILLED
+    # A kill leaves no time of death.  Operators also kill sound servers, so it takes more of those to mean anything.
+    is_plain_kill = cause == KILLED and life.stage == _Stage.SERVING
+    died_at = time.time() if is_plain_kill else written_at
+    times = 1
+    if cause == life.cause and died_at - life.since < SOON_S:
+        times += life.deaths
+    return Death(cause, times, times >= (DEATHS_MAX if is_plain_kill else 2), life.pid, report)
+
+
+def give_up(cluster: "Cluster", server: int) -> Death | None:
+    """Return a replica's death if an automatic restart must not follow it.  The start after that is tried again."""
+    death = last_death(cluster, server)
+    if death is None or death.times < DEATHS_MAX or death.is_given_up:
+        return None
+    with suppress(OSError), _opened(record_of(cluster, server)) as file:
+        _write(file, _Life(death.pid, time.time(), _Stage.GIVEN_UP, death.times, death.cause))
+        return death
+    return None
+
+
+@contextmanager
+def watched(cluster: "Cluster", server: int) -> Iterator[Callable[[], None]]:
+    """Record this process as a replica's within the block.  Yield a function to call once its store is open."""
+    life = _Life(os.getpid(), time.time(), _Stage.STARTING)
+    if death := last_death(cluster, server):
+        log.warning("server %d starts again after %s", server, death)
+        if death.stacks:
+            with suppress(OSError):
+                print(death.stacks, file=sys.stderr, flush=True)
+        life = replace(life, deaths=death.times, cause=death.cause)
+    file: int | None = None
+
+    def note(stage: _Stage) -> None:
+        if file is not None:
+            with suppress(OSError):
+                _write(file, replace(life, stage=stage))
+
+    with ExitStack() as stack:
+        with suppress(OSError):  # A full disk must not keep the replica from starting.
+            file = stack.enter_context(_opened(record_of(cluster, server)))
+            _write(file, life)
+            os.ftruncate(file, _LINE_BYTES)
+            os.lseek(file, _LINE_BYTES, os.SEEK_SET)
+            faulthandler.enable(file)
+            stack.callback(faulthandler.disable)
+        stack.callback(note, _Stage.ENDED)
+        yield lambda: note(_Stage.SERVING)
+
+
+def record_of_blocks(cluster: "Cluster", server: int) -> Path:
+    """Return the file that exists while a block server is not restarted.  It describes the signal."""
+    return cluster.run_directory / f"blocks-{cluster.label(server)}.dead"
+
+
+def death_of_blocks(cluster: "Cluster", server: int) -> Death | None:
+    """Return how a block server has died, if its replica has given up restarting it."""
+    with suppress(OSError):
+        cause = read_small(record_of_blocks(cluster, server)).decode(errors="replace")
+        return Death(cause, DEATHS_MAX, True, is_given_up=True)
+    return None
+
+
+@contextmanager
+def _opened(path: Path) -> Iterator[int]:
+    file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o644)
+    try:
+        with suppress(OSError):
+            give_to_owner(path)
+        yield file
+    finally:
+        os.close(file)
+
+
+def _write(file: int, life: _Life) -> None:
+    os.pwrite(file, json.dumps(asdict(life)).ljust(_LINE_BYTES - 1).encode() + b"\n", 0)
