@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
-from qunfs.net.host_port import is_host_name
+from qunfs.net.host_port import AddressError, is_host_name, parse_host
 from qunfs.nfsd.rpc import Address
 from qunfs.objects.attributes import ID_MAX
 from qunfs.protocol.model.errors import LocalError
@@ -215,7 +215,16 @@ def _networks(client: str, where: str) -> list[Network]:
         return [ipaddress.ip_network(text, strict=False) for text in texts]
     except ValueError:
         advice = "give a host name, an address, a network or *; wildcard names, netgroups and gss/ are not supported"
-        raise ValueError(f"{client[:80]!r}: {advice}") from None
+        raise ValueError(f"{_fault_in(client[:80])}: {advice}") from None
+
+
+def _fault_in(client: str) -> str:
+    """Return a malformed client, with the cause if that lies in its host.  ``ip_network`` gives none."""
+    try:
+        parse_host(client.partition("/")[0])
+    except AddressError as error:
+        return str(error)
+    return repr(client)
 
 
 def _resolve(name: str, where: str) -> list[str]:

@@ -19,6 +19,7 @@ from qunfs.cli import fsck, main
 from qunfs.cli.main import run
 from qunfs.cluster import Cluster, config_updates
 from qunfs.host import mounts, processes, reloading
+from qunfs.net.host_port import AddressError
 from qunfs.protocol.model.errors import LocalError
 
 MANY = "9" * 5000
@@ -87,7 +88,7 @@ def test_an_absurd_cluster_toml_is_refused(tmp_path: Path, make: Callable[[Path]
 @pytest.mark.full
 @pytest.mark.parametrize("host", ["a..b", ".a", "a" * 64])
 def test_a_host_that_cannot_be_a_name_is_refused(made: Cluster, tmp_path: Path, host: str) -> None:
-    with pytest.raises(LocalError, match="a well-formed host"):
+    with pytest.raises(AddressError):
         cluster.create(tmp_path / "c", b=0, addresses=[(host, 9000)])
     (tmp_path / "cluster.toml").write_text((made.directory / "cluster.toml").read_text().replace("127.0.0.1", host))
     with pytest.raises(LocalError, match="must be a host name"):

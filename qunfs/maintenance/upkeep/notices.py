@@ -71,7 +71,7 @@ def shaped(untrusted: object, shape: Mapping[str, type]) -> Notice:
         return {}
     if any(kind is int and not 0 <= untrusted[name] < _NUMBER_END for name, kind in shape.items()):
         return {}
-    texts = {name: plain(untrusted[name][:_TEXT_MAX]) for name, kind in shape.items() if kind is str}
+    texts = {name: plain(untrusted[name])[:_TEXT_MAX] for name, kind in shape.items() if kind is str}
     return {name: untrusted[name] for name in shape} | texts
 
 
