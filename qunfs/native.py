@@ -29,6 +29,7 @@ _MODULES: Final = (
     "qunfs/net/reactor.py",
     "qunfs/net/tls.py",
     "qunfs/server/_checksums.py",
+    "qunfs/server/_last_record.py",
     "qunfs/server/checkpoints.py",
     "qunfs/server/disk_rows.py",
     "qunfs/server/fair_scheduler.py",

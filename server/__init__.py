@@ -6,6 +6,7 @@ Start at :mod:`service`, whose ``Service`` handles a batch of messages, commits,
   LMDB database (:mod:`lmdb_rows`).  :mod:`read_only` reads both without changing them.  :mod:`_extents` keeps
   their files writable on a full XFS or btrfs.
 - Damage: :mod:`_checksums` verifies each row, and :mod:`_damaged_rows` replaces those that are wrong.
+  :mod:`_last_record` reveals a log that has lost its end.
 - Background work: :mod:`checkpoints` times the checkpoints, :mod:`version_pruner` prunes old versions of idle objects,
   and :mod:`compaction` and :mod:`database_rewrite` shrink the database file.
 - Network: :mod:`fair_scheduler` schedules incoming messages fairly, and :mod:`peer_links` keeps the connections to

@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from qunfs.protocol.model.errors import DataLost, StorageError
+from qunfs.protocol.model.errors import DataLost, NewestLost, StorageError
 from qunfs.server.journal import JOURNAL_BYTES, Journal, OtherRelease, create_journal
 from qunfs.server.lmdb_rows import MAP_BYTES_MIN, Durability, LmdbRows
 
@@ -30,6 +30,11 @@ Applying them stalls requests, and in a large store each dirties its own page.
 _RESERVED_ROWS_MIN: Final = 64
 _RESERVED_LOG_BYTES_MIN: Final = 64 << 10
 """Disk space is first reserved for this many rows and log bytes.  The reservation doubles as needed."""
+
+REBUILD_OR_ACCEPT: Final = (
+    "rebuild this server from the others (or start it once with --accept-loss, to continue with the remaining data)"
+)
+"""The remedy for NewestLost."""
 
 _APPLIED: Final = b"\x00journal"
 """Key of the database row that holds the number of the last applied log record and the log's identity."""
@@ -63,6 +68,8 @@ class DiskRows:
         self._recovered: list[bytes] = []
         self.fsyncs = 0
         """Number of synchronous flushes of the log or the database."""
+        self.has_lost = False
+        """True if the log was found damaged, and the loss was accepted."""
         self._is_damaged = False
         """True if the log must be replaced before anything is appended to it."""
         self._table = LmdbRows(directory, durability, map_bytes_min, checksums)
@@ -186,6 +193,14 @@ class DiskRows:
             raise self._fail(error) from error
         self._table.sync()
 
+    def flush_last_record(self) -> None:
+        """Flush the number of the log's last record.  Call this about once a second.  Raises StorageError."""
+        self._table.check()
+        try:
+            self._journal.flush_last_record()
+        except OSError as error:
+            raise self._fail(error) from error
+
     def close(self) -> None:
         """Close the files.  A second call does nothing."""
         self._table.close()
@@ -210,9 +225,8 @@ class DiskRows:
                 payloads, damage = [], "its database is gone"
                 journal.restart(0)
             if damage is not None and not accept_loss:
-                raise DataLost(
-                    f"{self._path} does not fit the data beside it ({damage}): rebuild this server from the others"
-                )
+                raise _refusal(f"{self._path} does not fit the data beside it ({damage})", mark is not None)
+            self.has_lost = damage is not None
             self._recovered = payloads
             if damage is not None and payloads:
                 # Keep the damaged log until the next apply, because it has the only copy of these records.
@@ -235,7 +249,7 @@ class DiskRows:
             if damage is None or accept_loss:
                 create_journal(self._path, self._journal_bytes)
             else:
-                raise DataLost(f"{self._path} is missing: rebuild this server from the others")
+                raise _refusal(f"{self._path} is missing", has_database=True)
         durable = self._durability == "sync"
         try:
             return Journal(self._path, durable), damage
@@ -243,7 +257,7 @@ class DiskRows:
             raise
         except StorageError as error:
             if not accept_loss:
-                raise DataLost(f"{error}: rebuild this server from the others") from None
+                raise _refusal(str(error), has_database=not is_new) from None
             create_journal(self._path, self._journal_bytes)
             return Journal(self._path, durable), str(error)
 
@@ -265,6 +279,13 @@ class DiskRows:
         failure = self._table.fail(error)
         self._journal.close()
         return failure
+
+
+def _refusal(damage: str, has_database: bool) -> DataLost:
+    """Return the error for a damaged log.  The database, if there is one, still has all but the newest updates."""
+    if has_database:
+        return NewestLost(f"{damage}: {REBUILD_OR_ACCEPT}")
+    return DataLost(f"{damage}: rebuild this server from the others")
 
 
 def _is_user_row(row: tuple[bytes, bytes]) -> bool:

@@ -5,8 +5,9 @@ and a checksum.  Once the database has applied the log, writing restarts at the 
 numbers continue.  Leftover records after the newest one are recognized by their lower numbers.
 
 A crash during a write leaves a *torn tail*: an incomplete last record with nothing newer after it.  Such a record was
-never acknowledged.  Any other inconsistency is reported as damage: a gap between database and log, or newer records
-after an unreadable one.  The identity is random, so data that a client writes cannot be mistaken for a record.
+never acknowledged.  Any other inconsistency is reported as damage: a gap between database and log, newer records after
+an unreadable one, or an end before the record that :mod:`_last_record` names.  The identity is random, so data that a
+client writes cannot be mistaken for a record.
 
 The file is filled with zeros when it is created.  Overwriting existing blocks changes no metadata, so ``fdatasync`` has
 only the record to flush, and the disk cannot fill up in the middle of the log.  For the same reason, a log that need
@@ -23,6 +24,7 @@ from typing import Final, NamedTuple
 from qunfs.base.paths import sync_directory
 from qunfs.protocol.model.errors import StorageError
 from qunfs.server._extents import disable_copy_on_write
+from qunfs.server._last_record import open_last_record, read_last_record
 
 JOURNAL_BYTES: Final = 4 << 20
 """Default size of the log, enough for about 2,000 updates.  A full log forces a checkpoint."""
@@ -59,6 +61,7 @@ class Journal:
     """
 
     def __init__(self, path: Path, durable: bool, read_only: bool = False) -> None:
+        self._path = path
         self._durable = durable
         if not read_only:
             disable_copy_on_write(path)
@@ -79,6 +82,7 @@ class Journal:
                 os.posix_fadvise(self._file, 0, 0, os.POSIX_FADV_DONTNEED)
                 os.posix_fadvise(self._file, 0, 0, os.POSIX_FADV_RANDOM)
             self._map = None if durable or read_only else mmap.mmap(self._file, size)
+            self._last = None if read_only else open_last_record(path, identity, durable)
         except BaseException:
             os.close(self._file)
             raise
@@ -106,7 +110,7 @@ class Journal:
             at += _PAYLOAD + len(payload)
         if payloads:
             self.sequence, self._end = newest, at
-        return Found(payloads, self._damage_after(data, at, newest))
+        return Found(payloads, self._damage_after(data, at, newest) or self._lost_end(newest))
 
     def restart(self, sequence: int) -> None:
         """Restart writing at the beginning of the file.  The database must hold all records up to ``sequence``."""
@@ -124,6 +128,7 @@ class Journal:
             os.fdatasync(self._file)
         self._end = end
         self.sequence += 1
+        self._note_last()
         return True
 
     def used(self) -> int:
@@ -139,14 +144,31 @@ class Journal:
         if self._map is not None:
             self._map.flush()
         os.fdatasync(self._file)
+        self._note_last()  # A killed process may have written a record without noting it.
+
+    def flush_last_record(self) -> None:
+        """Flush the number of the last record, so that the loss of any record so far is noticed after a power cut."""
+        if self._last is not None:
+            self._last.flush()
 
     def close(self) -> None:
         """Close the file.  A second call does nothing."""
         if self._file >= 0:
             if self._map is not None:
                 self._map.close()
+            if self._last is not None:
+                self._last.close()
             os.close(self._file)
             self._file = -1
+
+    def _note_last(self) -> None:
+        if self._last is not None:
+            self._last.advance(self.sequence)
+
+    def _lost_end(self, newest: int) -> str | None:
+        """Return a damage description if the log has had a record after number ``newest``, else None."""
+        last = read_last_record(self._path, self.identity)
+        return f"it ends with record {newest}, but has had record {last}" if last > newest else None
 
     def _put(self, data: bytes, at: int) -> None:
         if self._map is None:

@@ -182,6 +182,22 @@ class RegisterService:
         if self._server is not None:
             self._server = self._serve(self._server.table)
 
+    def accept_loss(self, now: float) -> None:
+        """Open the files, if there are any, and give up the writes that their log has lost."""
+        try:
+            if self._server is None and self._directory.exists():
+                self._open(accept_loss=True)
+        except (OSError, StorageError, ValueError, struct.error) as error:
+            self._fail(error, now)
+
+    def flush_last_record(self, now: float) -> None:
+        """Flush the number of the log's last record, if the files are open."""
+        try:
+            if self._rows is not None:
+                self._rows.flush_last_record()
+        except StorageError as error:
+            self._fail(error, now)
+
     def close(self) -> None:
         """Flush the acknowledged writes to disk and close the files."""
         try:
@@ -253,9 +269,11 @@ class RegisterService:
             self._server.is_full = self._rows.room() < RESERVE_BYTES // 2
         return OK
 
-    def _open(self) -> None:
-        self._rows = DiskRows(self._directory, self._durability)
+    def _open(self, accept_loss: bool = False) -> None:
+        self._rows = DiskRows(self._directory, self._durability, accept_loss)
         self._server = self._serve(Table(self._rows))
+        if self._rows.has_lost:
+            self._server.table.checkpoint()  # This replaces the damaged log, which the next start would refuse.
         self._rows.sync()  # Flush what a killed process left in the page cache, because it is about to be acknowledged.
         sync_directory(self._directory.parent)
         if self.on_open is not None:

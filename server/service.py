@@ -265,6 +265,8 @@ class Service:
     def _run_periodic_checks(self) -> None:
         """Run the periodic checks and maintenance that are not needed on every iteration of the loop."""
         self._checkpoints_seen = self._store.checkpoints
+        self._store.disk.flush_last_record()
+        self.registers.flush_last_record(time.monotonic())
         self._check_free_space()
         self.compaction.look(time.time(), self._cluster.times.rest_after_s)
         if self._store.disk.table.has_checksums:
@@ -716,7 +718,7 @@ def run(
             log.error("a row has a wrong checksum: server %d verifies its database and starts again", server)
             carried.verifies = True
         except DataLost as lost:
-            raise DataLost(f"{lost}; to rebuild, run: {_rebuild_command(cluster, server)}") from lost
+            raise type(lost)(f"{lost}; to rebuild, run: {_rebuild_command(cluster, server)}") from lost
 
 
 def _run_once(
@@ -750,6 +752,8 @@ def _run_once(
         service = Service(cluster, server, store, durability, replica_factory, carried.shunned, carried.reads)
         closing.callback(service.registers.close)
         closing.callback(service.compaction.close)
+        if accept_loss:
+            service.registers.accept_loss(time.monotonic())
         service.on_reload, service._stopping = carried.on_reload, carried.stopping
         if carried.on_service is not None:
             carried.on_service(service)

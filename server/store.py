@@ -27,13 +27,13 @@ from typing import Final
 from qunfs.base.paths import give_to_owner, make_folder, require_link_target, sync_directory
 from qunfs.base.system_errors import process_remedy
 from qunfs.protocol.model.disk_space import Room
-from qunfs.protocol.model.errors import DataLost, StorageError
+from qunfs.protocol.model.errors import NewestLost, StorageError
 from qunfs.protocol.replica.startup import HAS_PAST, Outdated, is_unused
 from qunfs.protocol.store.object_cache import Genesis
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server._extents import disable_copy_on_write
 from qunfs.server.database_rewrite import FOLDER, remove_leftovers
-from qunfs.server.disk_rows import DiskRows
+from qunfs.server.disk_rows import REBUILD_OR_ACCEPT, DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability, LmdbRows
 
 log = logging.getLogger("qunfs.server")
@@ -50,6 +50,7 @@ _DATA: Final = (
     "data.mdb",
     "lock.mdb",
     "journal",
+    "journal.last",
     "journal.new",
     "clean",
     "unclean",
@@ -187,8 +188,8 @@ def open_store(
     """Open a replica's data directory, creating it if it is missing.
 
     Raises StorageError if another process has it open, if it belongs to another cluster, or if the disk fails.  Unless
-    ``accept_loss`` is set, also raises it if a machine crash during an ``async`` run may have lost acknowledged
-    updates.
+    ``accept_loss`` is set, raises NewestLost if the log is damaged, or if a machine crash during an ``async`` run may
+    have lost acknowledged updates.
 
     ``checksums`` chooses the format of a new database.  ``verify`` is needed after RowDamaged, and has the damaged rows
     found and replaced.  ``can_repair`` means that peers can supply damaged objects.
@@ -202,7 +203,7 @@ def open_store(
         has_lost = False
         try:
             _refuse_loss(directory, boot)
-        except DataLost:
+        except NewestLost:
             if not accept_loss:
                 raise
             has_lost = True
@@ -210,7 +211,7 @@ def open_store(
         prepare = partial(_remove_damage, verify, can_repair)
         rows = DiskRows(directory, durability, accept_loss, checksums=checksums, prepare=prepare)
         store = ReplicaStore(directory, rows, lock, genesis)
-        if has_lost:
+        if has_lost or rows.has_lost:
             store.set_note(ACCEPTED_LOSS, b"1")
             store.commit()
         rows.sync()  # Flush what a killed async run left in the page cache before its marker is overwritten.
@@ -311,7 +312,7 @@ def _boot(path: Path) -> str:
 
 
 def _refuse_loss(directory: Path, boot: str) -> None:
-    """Raise DataLost if the ``unclean`` marker shows that the previous run may have lost acknowledged updates."""
+    """Raise NewestLost if the ``unclean`` marker shows that the previous run may have lost acknowledged updates."""
     mark = directory / "unclean"
     try:
         durability, _, marked_boot = mark.read_text().strip().partition(" ")
@@ -326,10 +327,7 @@ def _refuse_loss(directory: Path, boot: str) -> None:
     what = "the machine went down while this server ran with --durability async"
     if durability != "async":
         what = f"{mark} cannot be read"
-    raise DataLost(
-        f"{what}, so {directory} may have lost acknowledged updates: rebuild this server from the others (or start it "
-        "once with --accept-loss, to continue with the remaining data)"
-    )
+    raise NewestLost(f"{what}, so {directory} may have lost acknowledged updates: {REBUILD_OR_ACCEPT}")
 
 
 def _write_mark(directory: Path, durability: Durability, boot: str) -> None:

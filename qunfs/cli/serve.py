@@ -15,7 +15,7 @@ def serve(
     durability: DurabilityOption = Durability.SYNC,
     accept_loss: Annotated[
         bool,
-        typer.Option("--accept-loss", help="Start despite an unmounted disk, or operations lost in a power cut."),
+        typer.Option("--accept-loss", help="Start despite an unmounted disk, or the loss of the newest operations."),
     ] = False,
     listen: ListenOption = None,
     metrics: MetricsAddress = None,
@@ -36,7 +36,8 @@ def serve(
       qunfs serve c --server 0
 
     Exit codes: 0 stopped on request, 1 could not start or had to stop (one line says why), 2 wrong usage,
-    3 (only under systemd) not restarted, because it has died of the same signal five times in a row.
+    3 (only under systemd) not restarted, because it cannot use its data,
+    or has died of the same signal five times in a row.
     """
     from qunfs.daemons.serve_process import ServeRequest, be_replica
     from qunfs.host.processes import SERVER_SET

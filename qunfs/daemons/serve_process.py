@@ -114,16 +114,11 @@ def _record_failure(cluster: "Cluster", request: ServeRequest, error: Exception)
     """Note for ``qunfs status`` whether the replica has stopped because of its disk or its data."""
     from qunfs.base._steps import Remedy
     from qunfs.host.serve_options import _Cause, _record
-    from qunfs.protocol.model.errors import DataLost
-    from qunfs.server import store
+    from qunfs.protocol.model.errors import DataLost, NewestLost
 
     cause = _Cause.NO_DISK if any(isinstance(one, Remedy) for one in error.args) else _Cause.OTHER
     if isinstance(error, DataLost):
-        try:
-            store._refuse_loss(cluster.data_directory(request.server), store._boot(store.BOOT_ID))
-            cause = _Cause.UNREADABLE
-        except DataLost:
-            cause = _Cause.UNREADABLE if request.accept_loss else _Cause.NEWEST_LOST
+        cause = _Cause.NEWEST_LOST if isinstance(error, NewestLost) else _Cause.UNREADABLE
     _record(cluster, request.server, request.durability, request.metrics, cause, str(error))
 
 
@@ -133,6 +128,7 @@ def be_replica(request: ServeRequest) -> int:
     from qunfs.cluster import fork_check, load
     from qunfs.daemons.loopback_check import loopback_warnings
     from qunfs.host import deaths, directory_tracking, disks, serve_options
+    from qunfs.protocol.model.errors import DataLost
 
     cluster = load(request.directory)
     cluster._claim_directory()
@@ -199,6 +195,9 @@ def be_replica(request: ServeRequest) -> int:
             )
         except Exception as error:
             _record_failure(cluster, request, error)
+            if isinstance(error, DataLost) and systemd_notify.is_awaited():
+                logging.getLogger("qunfs.server").error("%s", error)
+                return deaths.GIVEN_UP  # Every start would fail alike.
             raise
         finally:
             blocks.stop()

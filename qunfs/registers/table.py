@@ -100,8 +100,13 @@ class Table:
         if not self._unlogged:
             return
         if not self._rows.append(pack(self._unlogged), len(self._unapplied)):
-            self._rows.apply(list(self._unapplied.items()))
-            self._unapplied.clear()
+            self.checkpoint()
+        self._unlogged.clear()
+
+    def checkpoint(self) -> None:
+        """Write all rows to the database, so that the log is no longer needed."""
+        self._rows.apply(list(self._unapplied.items()))
+        self._unapplied.clear()
         self._unlogged.clear()
 
     def _charge(self, client: int, size: int) -> None:

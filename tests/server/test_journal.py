@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.protocol.model.errors import StorageError
+from qunfs.server import _last_record
 from qunfs.server.journal import Journal, create_journal
 
 SIZE = 4096 + 600
@@ -37,6 +38,12 @@ def write(path: Path, *payloads: bytes, after: int = 0) -> list[int]:
         ends.append(ends[-1] + 32 + len(payload))
     journal.close()
     return ends
+
+
+def note_only(path: Path, sequence: int) -> None:
+    """Leave the number of the last record as a crash during the write of the next one does."""
+    identity = path.read_bytes()[16:32]
+    path.with_name("journal.last").write_bytes(_last_record._pack(identity, sequence))
 
 
 def read(path: Path, applied: int = 0) -> tuple[list[bytes], str | None]:
@@ -89,12 +96,13 @@ def test_a_record_torn_at_any_byte_is_no_record(path, before):
             torn = new[:cut] + old[cut:]
             path.write_bytes(torn)
             expected = sum(last <= cut for last in ends[1:])
+            note_only(path, applied + expected)
             if torn[start:end] == new[start:end]:
                 expected += 1  # what was missing lay there already
             assert read(path, applied) == (list(RECORDS[:expected]), None)
 
 
-def test_a_flipped_bit_before_the_last_record_is_damage(path):
+def test_a_flipped_bit_in_any_record_is_damage(path):
     ends = write(path, *RECORDS)
     whole = path.read_bytes()
     for at in range(ends[0], ends[-1]):
@@ -105,7 +113,7 @@ def test_a_flipped_bit_before_the_last_record_is_damage(path):
         if at < ends[-2]:
             assert damage == f"record {number + 1} cannot be read and record {number + 2} follows it"
         else:
-            assert damage is None  # cannot be told from a torn tail
+            assert damage == "it ends with record 3, but has had record 4"
 
 
 def test_a_record_that_vanished_is_damage(path):
@@ -124,6 +132,7 @@ def test_a_payload_that_looks_like_records_of_another_log_does_not_matter(path, 
     ends = write(path, b"a", forged)
     data = path.read_bytes()
     path.write_bytes(data[: ends[1]] + b"\0" + data[ends[1] + 1 :])
+    note_only(path, 1)
     assert read(path) == ([b"a"], None)
 
 

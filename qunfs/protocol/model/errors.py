@@ -35,6 +35,10 @@ class DataLost(StorageError):
     """The stored data cannot be trusted, so the server must be rebuilt from the other servers."""
 
 
+class NewestLost(DataLost):
+    """The stored data is usable, but may lack the newest acknowledged updates."""
+
+
 class ObjectDamaged(StorageError):
     """The stored data of one object is damaged.  The replica continues to serve all other objects."""
 

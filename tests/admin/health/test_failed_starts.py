@@ -1,5 +1,6 @@
 """What ``status`` knows of a replica that has failed to start."""
 
+import os
 import subprocess
 import sys
 from contextlib import closing
@@ -10,7 +11,7 @@ from qunfs import cluster
 from qunfs.admin.health.advice import advised
 from qunfs.admin.health.codes import Code
 from qunfs.admin.health.collect import collect_servers
-from qunfs.host import processes, serve_options
+from qunfs.host import deaths, processes, serve_options
 from qunfs.objects.genesis import genesis_rows
 from qunfs.server.store import open_store
 
@@ -41,10 +42,11 @@ def diagnosis(made):
     ("name", "content", "expected"),
     [
         ("data/unclean", "async another-boot", ([0], [], True)),
+        ("data/journal", "x", ([0], [], True)),
         ("data/data.mdb", "x" * 9000, ([0], [], False)),
         ("data.mounted", "", ([], [0], False)),
     ],
-    ids=["power cut", "damage", "bare mount point"],
+    ids=["power cut", "log", "damage", "bare mount point"],
 )
 def test_the_cause_of_a_failed_start_does_not_come_from_the_log(made, name, content, expected):
     (made.server_directory(0) / name).write_text(content)
@@ -53,6 +55,15 @@ def test_the_cause_of_a_failed_start_does_not_come_from_the_log(made, name, cont
     for line in ("", MISLEADING):
         processes.server_log(made, 0).write_text(line)
         assert diagnosis(made) == expected
+
+
+@pytest.mark.full
+def test_systemd_is_told_not_to_restart_a_replica_that_cannot_use_its_data(made, tmp_path):
+    (made.data_directory(0) / "journal").unlink()
+    command = [sys.executable, "-m", *processes.SERVE.split(), made.directory, "--server", "0"]
+    environment = os.environ | {"NOTIFY_SOCKET": str(tmp_path / "notify")}
+    assert subprocess.run(command, check=False, timeout=60, env=environment).returncode == deaths.GIVEN_UP
+    assert diagnosis(made) == ([0], [], True)
 
 
 def test_only_an_earlier_release_is_judged_by_its_log(made):

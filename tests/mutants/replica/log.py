@@ -1,0 +1,46 @@
+"""Broken rules for the end of the log, and for overwriting files on a full disk."""
+
+from qunfs.server import _extents, _last_record
+from qunfs.server.journal import Journal
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import returns, wrap
+
+END = "docs/internals/decisions.md, the end of the log"
+END_TESTS = "tests/server/test_last_record.py"
+FULL = "docs/internals/decisions.md, overwriting on a full disk"
+FULL_TESTS = "tests/server/test_extents.py"
+
+
+@mutant("1: the number follows the flush", END, f"{END_TESTS}::test_a_power_cut_during_any_flush_is_no_loss")
+def last_record_noted_first() -> None:
+    """A power cut looks like a loss."""
+
+    def note_first(real, self, payload):
+        self._last.advance(self.sequence + 1)
+        return real(self, payload)
+
+    wrap(Journal.append, note_first)
+
+
+@mutant("2: a shorter log is damaged", END, f"{END_TESTS}::test_lost_records_are_noticed_until_the_loss_is_accepted")
+def lost_end_taken_for_torn() -> None:
+    """A server forgets acknowledged updates."""
+    returns(Journal._lost_end, None)
+
+
+@mutant("3: the number is flushed", END, f"{END_TESTS}::test_the_number_is_flushed_only_if_it_has_changed")
+def last_record_never_flushed() -> None:
+    """A power cut hides the loss of the last half minute."""
+    returns(_last_record.LastRecord.flush, None)
+
+
+@mutant("1: the extents show the reserve", FULL, f"{FULL_TESTS}::test_a_full_xfs_keeps_the_reserve")
+def reserve_allocated_again() -> None:
+    """A killed server does not start on a full XFS."""
+    returns(_extents.allocated_prefix, 0)
+
+
+@mutant("2: files are NOCOW", FULL, f"{FULL_TESTS}::test_new_and_existing_files_are_overwritten_on_a_full_btrfs")
+def files_stay_copy_on_write() -> None:
+    """A full btrfs stops the server."""
+    returns(_extents.disable_copy_on_write, None)
