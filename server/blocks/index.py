@@ -55,6 +55,8 @@ CREATE TRIGGER IF NOT EXISTS lengthened AFTER INSERT ON blocks BEGIN
         ON CONFLICT (segment) DO UPDATE SET reach = max(reach, excluded.reach);
 END;
 CREATE TABLE IF NOT EXISTS losses (name BLOB PRIMARY KEY, at) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS verification AS
+    SELECT x'' AS name, 0 AS began_ns, at FROM losses WHERE name != x'' ORDER BY at DESC LIMIT 1;
 CREATE TABLE IF NOT EXISTS clock AS SELECT 0 AS run_ns;
 COMMIT;
 """  # noqa: S608 - built from constants
@@ -92,6 +94,17 @@ class IndexEntry(NamedTuple):
     condemned_ns: int = 0
 
 
+class Verification(NamedTuple):
+    """The progress of a pass that reads all blocks in name order, because one of them was damaged."""
+
+    name: bytes
+    """The last name that it has reached."""
+    began_ns: int
+    """The run time at which it began, or 0 if that is unknown."""
+    noticed_ns: int
+    """The date at which it began, or 0 once a scrub that began later has ended."""
+
+
 class Index:
     """The block index.  Each change is atomic and durable.  Methods may raise sqlite3.Error."""
 
@@ -111,6 +124,11 @@ class Index:
         """Return the next page of blocks in name order, starting after the name ``after``."""
         query = "SELECT name, size, condemned_ns FROM blocks WHERE name > ? ORDER BY name LIMIT ?"
         return [Listed(*row) for row in self._db.execute(query, (after, NAMES_MAX))]
+
+    def entries(self, after: bytes, most: int) -> list[IndexEntry]:
+        """Return up to ``most`` entries in name order, starting after the name ``after``."""
+        rows = self._db.execute("SELECT * FROM blocks WHERE name > ? ORDER BY name LIMIT ?", (after, most))
+        return [IndexEntry(Record(*row[:4]), *row[4:]) for row in rows]
 
     def owners(self) -> list[tuple[int, int, int]]:
         """Return the client number, block count and bytes on disk of each client that blocks are charged to."""
@@ -165,9 +183,23 @@ class Index:
         """Return the saved map from the name of each lost or damaged block to the time at which that was detected."""
         return dict(self._db.execute("SELECT * FROM losses"))
 
-    def save_losses(self, times: Mapping[bytes, int | None]) -> None:
-        """Save the time at which each block was found lost or damaged.  A time of None removes the block's record."""
+    def verification(self) -> Verification | None:
+        """Return the saved progress of the verification, if one is unfinished.
+
+        An index of an earlier release has one if it lists a damaged block, since nothing has looked for others.
+        """
+        row = self._db.execute("SELECT * FROM verification").fetchone()
+        return None if row is None else Verification(*row)
+
+    def save_losses(self, times: Mapping[bytes, int | None], verification: Verification | None) -> None:
+        """Save the time at which each block was found lost or damaged, together with the verification's progress.
+
+        A time of None removes the block's record.
+        """
         with self._db:
+            self._db.execute("DELETE FROM verification")
+            if verification is not None:
+                self._db.execute("INSERT INTO verification VALUES (?, ?, ?)", verification)
             self._db.executemany("INSERT OR REPLACE INTO losses VALUES (?, ?)", times.items())
             self._db.executemany("DELETE FROM losses WHERE name = ? AND at IS NULL", [(name,) for name in times])
 

@@ -74,8 +74,11 @@ class Log:
         self.end = 0
         """Log position just after the last record."""
 
-    def recover(self, start: int) -> Iterator[Record]:
-        """Yield the intact records from position ``start`` on, and set :attr:`end` to just after the last one."""
+    def recover(self, start: int) -> Iterator[Record | None]:
+        """Yield the intact records from position ``start`` on, and set :attr:`end`.
+
+        Yield None for a gap: unreadable pages that a later record follows, and that are thus not just a torn end.
+        """
         self.end = start
         for segment in sorted(int(path.stem, 16) for path in self._directory.glob(SEGMENTS + SUFFIX)):
             if segment >= start // SEGMENT_BYTES:
@@ -121,6 +124,13 @@ class Log:
                 raise
             return None
         return block if name_of(block) == record.name else None
+
+    def is_sound(self, record: Record) -> bool:
+        """Return whether a record's block is intact on the disk.  The page cache neither hides damage nor fills up."""
+        self._evict(record)
+        block = self.read(record)
+        self._evict(record)
+        return block is not None
 
     def is_erased(self, record: Record) -> bool:
         """Return whether a record no longer has a valid header on disk."""
@@ -188,20 +198,25 @@ class Log:
         while self._files:
             os.close(self._files.popitem()[1])
 
-    def _scan(self, segment: int, at: int) -> Iterator[Record]:
-        """Yield a segment's intact records from offset ``at`` on.
+    def _scan(self, segment: int, at: int) -> Iterator[Record | None]:
+        """Yield a segment's intact records and gaps from offset ``at`` on.
 
         Damaged pages are skipped one by one, because the records after them may have been acknowledged.
         """
         file = self._file(segment)
         # Read from the disk, because after a failed sync the page cache may hold data that the disk lacks.
         os.posix_fadvise(file, at, 0, os.POSIX_FADV_DONTNEED)
+        expected = at
         while header := os.pread(file, HEADER_BYTES, at):
             record = self._record(header, segment * SEGMENT_BYTES + at)
+            if record is not None and at > expected:
+                self.end = record.place
+                yield None
             if record is None or self.read(record) is None:
                 at += PAGE_BYTES
                 continue
             at += footprint(record.size)
+            expected = at
             self.end = segment * SEGMENT_BYTES + at
             yield record
 
@@ -228,6 +243,11 @@ class Log:
         _LIBC.sync_file_range(self._file(segment), *span, _SYNC_FILE_RANGE_WRITE)
         if is_stream:
             self._streamed.append((self._file(segment), at))
+
+    def _evict(self, record: Record) -> None:
+        segment, at = divmod(record.place, SEGMENT_BYTES)
+        with contextlib.suppress(OSError):
+            os.posix_fadvise(self._file(segment), at, footprint(record.size), os.POSIX_FADV_DONTNEED)
 
     def _check(self, fields: bytes) -> bytes:
         return blake3(fields, key=self._secret).digest(_CHECK_BYTES)

@@ -63,6 +63,7 @@ class BlockService:
         self._watches: dict[Connection, SpaceSubscription] = {}
         self._notify_at = 0.0
         self._check_segments_at = time.monotonic() + _SEGMENT_CHECK_S
+        self._verify_at = 0.0
         self._watcher = ConfigWatcher(f"block server {server}", log, self._renew)
         self._use(cluster)
 
@@ -79,7 +80,10 @@ class BlockService:
     def step(self) -> None:
         """Run one iteration of the event loop: poll, serve each client, and sync if that is due."""
         has_work = any(not connection.backlog() for connection in self._waiting)
-        self.reactor.poll(0 if has_work else max(0, min(LOOK_S, self._sync_at - time.monotonic())))
+        due = self._sync_at
+        if self._answerer.store.losses.verification is not None:
+            due = min(due, self._verify_at)
+        self.reactor.poll(0 if has_work else max(0, min(LOOK_S, due - time.monotonic())))
         if not self._answerer.store.require_in_place() and directory_tracking.has_moved(self._cluster.run_directory):
             raise LocalError(f"{self._cluster.directory} was moved, and will be reopened at its new place")
         self._answerer.store.tick()
@@ -102,6 +106,18 @@ class BlockService:
                 self._answerer.store.condition()
                 if self._answerer.store.next_checked:
                     self._check_segments_at = time.monotonic() + LOOK_S
+        self._verify_slice()
+
+    def _verify_slice(self) -> None:
+        """Give the verification of the blocks as much time as one client gets."""
+        began = time.monotonic()
+        if began < self._verify_at:
+            return
+        try:
+            while self._answerer.store.verify_next() and time.monotonic() - began < _TIME_SLICE_S:
+                pass
+        except (OSError, sqlite3.OperationalError):  # Disk errors are reported when a PUT fails.
+            self._verify_at = began + LOOK_S
 
     def figures(self) -> dict[str, Any]:
         """Return the usage and request counts that the replica publishes in its metrics."""

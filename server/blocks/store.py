@@ -142,7 +142,7 @@ class BlockStore:
         self.next_checked = 0
         """The segment at which the next health query resumes the check of the files, or 0 after a complete round."""
         self._cut_to_segments()
-        self._recover()
+        self._recover(is_rebuilt=index.FILE_NAME in missing)
         self._allocate_ballast()
 
     def put(
@@ -194,15 +194,33 @@ class BlockStore:
         entry = self._find(name)
         block = None if entry is None else self._log.serve(entry.record)
         if entry is not None and block is None:
-            self.losses.note(f"a block in {self._directory} is damaged", name)
+            self._note_damaged(entry)
         elif name in self.losses:
             self.losses.forget([name])
         return block
 
     def has(self, name: bytes) -> bool:
-        """Return whether a block is stored, without reading its data."""
+        """Return whether a block is stored, without reading its data.
+
+        A block that awaits verification is denied, so that a quick scrub puts it again, which mends it if need be.
+        """
         entry = self._find(name)
-        return entry is not None and self._is_here(entry)
+        return entry is not None and self._is_here(entry) and not self.losses.is_unverified(entry)
+
+    def verify_next(self) -> bool:
+        """Take the next step of the verification, which reads at most one block.  Return whether there was one."""
+        if self.losses.verification is None:
+            return False
+        if not self.losses.verification.name:  # The newest blocks are not indexed yet.
+            self._catch_up()
+        reached = None
+        for listed in self._index.entries(self.losses.verification.name, 1):
+            reached = listed.record.name
+            entry = self._recent.get(reached, listed)
+            if self.losses.is_unverified(entry) and not self._log.is_sound(entry.record):
+                self._note_damaged(entry)
+        self.losses.verified(reached)
+        return True
 
     def has_quota_owner(self, name: bytes) -> bool:
         """Return whether a block is stored, and belongs to a client that has a quota."""
@@ -436,6 +454,11 @@ class BlockStore:
         may_be_erased = entry.condemned_ns > 0 and not self.is_pinned(name)
         return name not in self.losses and not (may_be_erased and self._log.is_erased(entry.record))
 
+    def _note_damaged(self, entry: IndexEntry) -> None:
+        """Record a block that cannot be read, if that is news.  Otherwise any client could restart the verification."""
+        if self._is_here(entry):
+            self.losses.note_damaged(entry, self._directory, self._clock.now())
+
     def _is_kept(self, name: bytes, before_ns: int) -> bool:
         """Return whether a block is protected from deletion: it is pinned, or was missing at some client's last PIN."""
         is_awaited = any(name in names for names in self._awaited.values())
@@ -503,13 +526,21 @@ class BlockStore:
         self._overdrawn += size
         return True
 
-    def _recover(self) -> None:
+    def _recover(self, is_rebuilt: bool) -> None:
+        """Index the tail of the log.  A gap is damage, except in a rebuild, which meets the holes of deleted blocks."""
+        has_gap = False
         for record in self._log.recover(self._index.end):
-            if self._find(record.name) is None:
+            if record is None and not (has_gap or is_rebuilt):
+                has_gap = True
+                self.losses.note_gap(self._directory, self._clock.now())
+            if record is not None and self._find(record.name) is None:
                 self._add(record)
             if len(self._recent) > RECENT_MAX:
                 log.info("rebuilding the index of %s", self._directory)
                 self._catch_up()
+        if has_gap or is_rebuilt:  # Otherwise the next start would report the same gaps.
+            with contextlib.suppress(sqlite3.OperationalError):
+                self._index.save(self._recent.values(), self._log.end, self._clock.now())
 
     def _find(self, name: bytes) -> IndexEntry | None:
         return self._recent.get(name) or self._index.find(name)
@@ -521,7 +552,10 @@ class BlockStore:
 
     def _put_again(self, entry: IndexEntry, block: bytes | memoryview, owner: int) -> None:
         record = entry.record
-        if self._log.read(record) is None:
+        is_doubted = self.losses.is_unverified(entry) or record.name in self.losses
+        is_sound = self._log.is_sound(record) if is_doubted else self._log.read(record) is not None
+        if not is_sound:
+            self._note_damaged(entry)
             self._log.write(record._replace(owner=abs(record.owner)), block)
         self._log.adopt(record.place // SEGMENT_BYTES)
         self._count_marks([entry], 0)

@@ -26,3 +26,8 @@ def spoil(directory: Path, at: int) -> None:
     with (directory / "00000000.segment").open("r+b") as file:
         file.seek(at)
         file.write(b"rotten")
+
+
+def verify(store: BlockStore) -> int:
+    """Finish the verification, and return the number of its steps."""
+    return sum(1 for _ in iter(store.verify_next, False))

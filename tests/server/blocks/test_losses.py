@@ -15,7 +15,7 @@ from qunfs.server.blocks import process
 from qunfs.server.blocks.index import Index
 from qunfs.server.blocks.log import PAGE_BYTES
 from qunfs.server.blocks.store import BlockStore
-from tests.server.blocks.stores import fill, now, opened, spoil
+from tests.server.blocks.stores import fill, now, opened, spoil, verify
 from tests.support.block_samples import IDENTITY, blocks_of
 from tests.support.small_disk import run_on_a_small_disk
 
@@ -69,6 +69,7 @@ def test_a_damaged_copy_is_denied_until_it_is_mended(tmp_path):
     spoil(tmp_path, 100)
     assert store.get(name) is None
     store = opened(tmp_path, store)
+    verify(store)
     assert (store.has(name), store.condition().losses) == (False, 1)
     fill(store, blocks)
     assert (store.has(name), store.condition().losses) == (True, 0)

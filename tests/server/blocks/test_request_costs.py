@@ -54,7 +54,7 @@ def costs(directory, count, monkeypatch):
         "condemn": lambda: store.condemn(some, now()),
         "pardon": lambda: store.pardon(some[:1]),
         "delete": lambda: store.delete(some, now()),
-        "scrubbed": lambda: (store.losses.note("a test", pinned), store.losses.scrubbed(now())),
+        "scrubbed": lambda: (store.losses.note("a test"), store.losses.scrubbed(now())),
     }
     length, found = Log.length, {}
     with monkeypatch.context() as patch:

@@ -16,7 +16,7 @@ from qunfs.net.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
 from qunfs.protocol.model.errors import StorageError
 from qunfs.server.blocks.log import HEADER_BYTES, PAGE_BYTES, SEGMENT_BYTES, Log, footprint
 from qunfs.server.blocks.store import OVERDRAFT_BYTES, RECENT_MAX, BlockStore
-from tests.server.blocks.stores import fill, now, opened, spoil
+from tests.server.blocks.stores import fill, now, opened, spoil, verify
 from tests.support.block_samples import IDENTITY, SEEDS, blocks_of
 from tests.support.small_disk import run_on_a_small_disk
 
@@ -75,6 +75,7 @@ def test_a_torn_tail_and_damage_cost_only_their_own_blocks(tmp_path, cut):
     os.truncate(tmp_path / "00000000.segment", 3 * PAGE_BYTES + cut)
     spoil(tmp_path, PAGE_BYTES + cut)
     store = opened(tmp_path, store)
+    verify(store)
     assert list(map(store.has, names)) == [True, False, True, False]
     fill(store, blocks)
     assert list(map(opened(tmp_path, store).get, names)) == list(blocks.values())

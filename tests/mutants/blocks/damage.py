@@ -1,0 +1,40 @@
+"""Block servers that mishandle a damaged disk."""
+
+from qunfs.server.blocks.index import Index
+from qunfs.server.blocks.losses import LostDataRecord
+from qunfs.server.blocks.store import BlockStore
+from tests.mutants.mutant import mutant
+from tests.mutants.patching import returns
+
+RULES = "docs/internals/blocks.md, verification"
+TESTS = "tests/server/blocks/test_verification.py::test_"
+
+
+@mutant("one damaged block starts a verification", RULES, f"{TESTS}one_damaged_block_reveals_all")
+def other_blocks_are_trusted() -> None:
+    """A server is called healthy with most of its blocks damaged."""
+    returns(BlockStore.verify_next, False)
+
+
+@mutant("unverified blocks are denied", RULES, f"{TESTS}one_quick_scrub_is_enough_at_any_time")
+def unverified_blocks_are_claimed() -> None:
+    """A quick scrub that overtakes the verification leaves damaged blocks."""
+    returns(LostDataRecord.is_unverified, False, inside=BlockStore.has)
+
+
+@mutant("a verification is resumed", RULES, f"{TESTS}it_resumes_after_a_restart")
+def a_restart_ends_the_verification() -> None:
+    """The remaining blocks are never read."""
+    returns(Index.verification, None)
+
+
+@mutant("known damage starts no verification", RULES, f"{TESTS}no_client_prolongs_it")
+def known_damage_is_news() -> None:
+    """A client that keeps asking for a damaged block keeps the disk busy for ever."""
+    returns(BlockStore._is_here, True, inside=BlockStore._note_damaged)
+
+
+@mutant("a gap in the log is a loss", RULES, f"{TESTS}damage_to_blocks_that_were_not_indexed_yet_starts_it_once")
+def gaps_are_torn_ends() -> None:
+    """The newest blocks vanish unnoticed."""
+    returns(LostDataRecord.note_gap, None)
