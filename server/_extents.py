@@ -71,7 +71,7 @@ def disable_copy_on_write(path: Path) -> None:
     the file stays as it is until the next call.  Raises OSError, also if such a file could not be written at all.
     """
     path = path.resolve()
-    if not _is_on_btrfs(path.parent):
+    if not is_on_btrfs(path.parent):
         return
     with open(os.open(path, os.O_RDWR | os.O_CREAT, 0o600), "rb") as file:
         if _flags(file.fileno()) & _FS_NOCOW_FL:
@@ -94,7 +94,8 @@ def disable_copy_on_write(path: Path) -> None:
             )
 
 
-def _is_on_btrfs(directory: Path) -> bool:
+def is_on_btrfs(directory: Path) -> bool:
+    """Return whether a directory lies on btrfs."""
     opened = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         fcntl.ioctl(opened, _BTRFS_IOC_FS_INFO, bytes(_BTRFS_FS_INFO_BYTES))

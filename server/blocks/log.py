@@ -3,13 +3,16 @@
 Each record starts on a page boundary.  So a torn write cannot damage an older record, and a deleted record becomes a
 hole in its file: space is reclaimed without copying, even on a full disk.  A *place* is a byte position counted across
 all segments.  Headers carry a keyed checksum, so that data inside a client's block cannot be mistaken for a record.
+
+btrfs frees an extent only when all of it is unused.  So there each record is allocated as an extent of its own, and a
+segment that was written otherwise is copied once it has holes.
 """
 
 import contextlib
 import ctypes
 import errno
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from struct import Struct
 from typing import Final, NamedTuple
@@ -19,6 +22,7 @@ from blake3 import blake3
 from qunfs.base.paths import sync_directory
 from qunfs.net.blocks.names import BLOCK_BYTES, SEALED_BYTES_MAX, name_of
 from qunfs.protocol.model.errors import StorageError
+from qunfs.server._extents import is_on_btrfs
 from qunfs.server.blocks.direct_io import DirectReader
 
 PAGE_BYTES: Final = 4096
@@ -38,6 +42,11 @@ _PASSING: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.EACCES, errno
 """Errors from a read that do not indicate a damaged block."""
 _PUNCH_HOLE: Final = 3
 """FALLOC_FL_PUNCH_HOLE with FALLOC_FL_KEEP_SIZE (fallocate(2))."""
+_SEPARATE: Final = "user.qunfs.separate"
+"""The attribute of a segment file whose records have their own extents.  Its value, the inode, is wrong in a copy."""
+_DRAFT: Final = "segment.new"
+_COPY_SHARE: Final = 16
+"""A segment is worth copying once one part in this many has been deleted."""
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
@@ -71,6 +80,9 @@ class Log:
         self._has_new_file = True
         self._zeros_end = 0
         self._uncached = DirectReader(footprint(SEALED_BYTES_MAX))
+        self._is_on_btrfs = is_on_btrfs(directory)
+        self._to_copy: dict[int, int] = {}
+        """Map from each segment whose holes may still take space to the bytes that its copy needs."""
         self.end = 0
         """Log position just after the last record."""
 
@@ -80,7 +92,9 @@ class Log:
         Yield None for a gap: unreadable pages that a later record follows, and that are thus not just a torn end.
         """
         self.end = start
+        (self._directory / _DRAFT).unlink(missing_ok=True)
         for segment in sorted(int(path.stem, 16) for path in self._directory.glob(SEGMENTS + SUFFIX)):
+            self._plan_copy(segment)
             if segment >= start // SEGMENT_BYTES:
                 self.adopt(segment)
                 self.sync()
@@ -98,7 +112,7 @@ class Log:
         record = Record(name, self.end if length <= left else self.end + left, len(block), owner)
         self.write(record, block)
         before, self.end = self.end, record.place + length
-        if self._durable and length <= _SMALL_BYTES and self.end >= self._zeros_end:
+        if self._durable and length <= _SMALL_BYTES and self.end >= self._zeros_end and not self._is_on_btrfs:
             self._write_zeros()
         elif self._durable and before // _STRIDE_BYTES < self.end // _STRIDE_BYTES:
             self._start_writing(before, is_stream=length > BLOCK_BYTES)
@@ -110,6 +124,10 @@ class Log:
         fields, length = _FIELDS.pack(record.name, record.size, record.owner), footprint(record.size)
         file = self._file(segment, os.O_CREAT)
         self._unsynced.add(file)
+        if self._is_on_btrfs:
+            if not os.fstat(file).st_size:
+                _mark_separate(file)
+            os.posix_fallocate(file, at, length)
         padding = bytes(length - HEADER_BYTES - record.size)
         if os.pwritev(file, (fields + self._check(fields), block, padding), at) < length:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -165,7 +183,7 @@ class Log:
                 os.posix_fadvise(self._file(segment), 0, 0, os.POSIX_FADV_DONTNEED)
         return self.read(record)
 
-    def erase(self, records: Iterable[Record]) -> None:
+    def erase(self, records: Collection[Record]) -> None:
         """Free the disk space of records by punching holes, if the file system supports that."""
         for record in records:
             segment, at = divmod(record.place, SEGMENT_BYTES)
@@ -173,10 +191,32 @@ class Log:
                 self._unsynced.add(file := self._file(segment))
                 _punch(file, at, footprint(record.size))
         self.sync()
+        for segment in {record.place // SEGMENT_BYTES for record in records}:
+            self._plan_copy(segment)
+
+    def next_copy_bytes(self) -> int | None:
+        """Return the disk space that :meth:`copy_next` needs, or None if it has nothing to do."""
+        return min(self._to_copy.values(), default=None)
+
+    def copy_next(self) -> None:
+        """Free the space of one segment's holes, by replacing it with a copy.  After an error it is left as it is."""
+        segment = min(self._to_copy, key=self._to_copy.__getitem__)
+        del self._to_copy[segment]
+        draft = self._directory / _DRAFT
+        try:
+            with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as copy:
+                self._copy(segment, copy.fileno())
+            self._close(segment)
+            draft.replace(self._path(segment))
+            self._has_new_file = True
+            self.sync()
+        finally:
+            draft.unlink(missing_ok=True)
 
     def remove(self, segment: int) -> None:
         """Delete the file of a segment that has no records left."""
         self._close(segment)
+        self._to_copy.pop(segment, None)
         self._path(segment).unlink(missing_ok=True)
 
     def sync(self) -> None:
@@ -219,6 +259,32 @@ class Log:
             expected = at
             self.end = segment * SEGMENT_BYTES + at
             yield record
+
+    def _plan_copy(self, segment: int) -> None:
+        if not self._is_on_btrfs:
+            return
+        with contextlib.suppress(FileNotFoundError):
+            status = self._path(segment).stat()
+            used = status.st_blocks * 512
+            if (status.st_size - used) * _COPY_SHARE > status.st_size and not _is_separate(self._path(segment)):
+                self._to_copy[segment] = used
+
+    def _copy(self, segment: int, copy: int) -> None:
+        """Copy a segment's bytes, damaged or not, with an extent for each record and holes for pages of zeros."""
+        file = self._file(segment)
+        at = 0
+        while data := os.pread(file, PAGE_BYTES, at):
+            if (record := self._record(data[:HEADER_BYTES], at)) is not None:
+                data = os.pread(file, footprint(record.size), at)
+            if data != bytes(len(data)):
+                os.posix_fallocate(copy, at, len(data))
+                if os.pwrite(copy, data, at) < len(data):
+                    raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+            at += len(data)
+        os.ftruncate(copy, at)
+        _mark_separate(copy)
+        os.fsync(copy)
+        os.posix_fadvise(copy, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def _record(self, header: bytes, place: int) -> Record | None:
         if header[_FIELDS.size :] != self._check(header[: _FIELDS.size]):
@@ -267,6 +333,14 @@ class Log:
 
     def _path(self, segment: int) -> Path:
         return self._directory / f"{segment:08x}{SUFFIX}"
+
+
+def _mark_separate(file: int) -> None:
+    os.setxattr(file, _SEPARATE, b"%d" % os.fstat(file).st_ino)
+
+
+def _is_separate(path: Path) -> bool:
+    return _SEPARATE in os.listxattr(path) and os.getxattr(path, _SEPARATE) == b"%d" % path.stat().st_ino
 
 
 def _punch(file: int, at: int, length: int) -> None:

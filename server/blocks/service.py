@@ -64,6 +64,7 @@ class BlockService:
         self._notify_at = 0.0
         self._check_segments_at = time.monotonic() + _SEGMENT_CHECK_S
         self._verify_at = 0.0
+        self._reclaim_at = 0.0
         self._watcher = ConfigWatcher(f"block server {server}", log, self._renew)
         self._use(cluster)
 
@@ -107,6 +108,12 @@ class BlockService:
                 if self._answerer.store.next_checked:
                     self._check_segments_at = time.monotonic() + LOOK_S
         self._verify_slice()
+        if time.monotonic() >= self._reclaim_at:
+            try:
+                self._answerer.store.reclaim()
+            except OSError as error:
+                log.warning("block server %d cannot free the space of deleted blocks: %s", self._server, error)
+            self._reclaim_at = time.monotonic() + LOOK_S
 
     def _verify_slice(self) -> None:
         """Give the verification of the blocks as much time as one client gets."""

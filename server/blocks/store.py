@@ -33,7 +33,8 @@ from qunfs.net.blocks.messages import (
 from qunfs.net.blocks.names import NAME_BYTES, name_of
 from qunfs.protocol.model.change_feed_pages import ChangeFeedPage, ChangeLog
 from qunfs.protocol.model.errors import StorageError
-from qunfs.server.blocks import index, pins
+from qunfs.server.blocks import ballast, index, pins
+from qunfs.server.blocks.ballast import BALLAST_BYTES
 from qunfs.server.blocks.folder import DataDirectory
 from qunfs.server.blocks.index import Index, IndexEntry
 from qunfs.server.blocks.log import SEGMENT_BYTES, SUFFIX, Log, Record, footprint
@@ -45,8 +46,6 @@ log = logging.getLogger("qunfs.blocks")
 
 RECENT_MAX: Final = 1024
 """Maximum number of new entries that are held in memory before they are written to the index."""
-BALLAST_BYTES: Final = 8 << 20
-"""Size of the ballast, a preallocated file that is deleted on a full disk so that the index can still mark garbage."""
 OVERDRAFT_BYTES: Final[dict[int, int]] = {
     Overdraft.NOTHING: 0,
     Overdraft.ACCEPTED: 8 << 20,
@@ -426,6 +425,18 @@ class BlockStore:
         if self._clock.now() >= self._saved_ns + _SAVE_CLOCK_NS:
             self._save_clock()
 
+    def reclaim(self) -> None:
+        """Copy one segment whose deleted blocks still take space.  It may use the reserve and the ballast."""
+        needed = self._log.next_copy_bytes()
+        if needed is None:
+            return
+        kept = BALLAST_BYTES // 8
+        if 0 < needed - self._disk_space(kept)[0] <= BALLAST_BYTES - kept:
+            ballast.release(self._directory)
+        if needed <= self._disk_space(kept)[0]:
+            self._log.copy_next()
+            self._allocate_ballast()
+
     def close(self) -> None:
         """Close the files without flushing anything, as if the process had been killed."""
         self._index.close()
@@ -520,7 +531,7 @@ class BlockStore:
         if self._overdrawn + size > OVERDRAFT_BYTES[draw]:
             return False
         if draw == Overdraft.SHORTENING and self._disk_space(BALLAST_BYTES // 2)[0] < size:
-            (self._directory / "ballast").unlink(missing_ok=True)
+            ballast.release(self._directory)
         if self._disk_space(BALLAST_BYTES // 2)[0] < size:
             return False
         self._overdrawn += size
@@ -618,12 +629,10 @@ class BlockStore:
         try:
             return change()
         except (OSError, sqlite3.OperationalError):
-            (self._directory / "ballast").unlink(missing_ok=True)
+            ballast.release(self._directory)
             return change()
 
     def _allocate_ballast(self) -> None:
         """Preallocate the ballast file, which holds back disk space for emergencies, if enough space is free."""
         if self._disk_space()[0] >= BALLAST_BYTES:
-            with contextlib.suppress(OSError), (self._directory / "ballast").open("ab") as file:
-                if file.tell() < BALLAST_BYTES:
-                    os.posix_fallocate(file.fileno(), 0, BALLAST_BYTES)
+            ballast.allocate(self._directory)

@@ -8,6 +8,8 @@ from tests.mutants.patching import returns
 
 RULES = "docs/internals/blocks.md, verification"
 TESTS = "tests/server/blocks/test_verification.py::test_"
+SERVER = "docs/internals/blocks.md, what a server does"
+DISKS = "tests/server/blocks/test_file_systems.py::test_"
 
 
 @mutant("one damaged block starts a verification", RULES, f"{TESTS}one_damaged_block_reveals_all")
@@ -38,3 +40,9 @@ def known_damage_is_news() -> None:
 def gaps_are_torn_ends() -> None:
     """The newest blocks vanish unnoticed."""
     returns(LostDataRecord.note_gap, None)
+
+
+@mutant("shared extents are copied", SERVER, f"{DISKS}a_segment_with_shared_extents_is_copied_once_also_on_a_full_disk")
+def old_segments_stay() -> None:
+    """On btrfs, gc frees nothing of what an earlier release has written."""
+    returns(BlockStore.reclaim, None)
