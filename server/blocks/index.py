@@ -1,11 +1,11 @@
 """The SQLite index of each block's position in the log.  It can be rebuilt from the log."""
 
-import sqlite3
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from qunfs.net.blocks.messages import NAMES_MAX, Listed
+from qunfs.server.blocks.database import DamagedDatabase, check, open_database
 from qunfs.server.blocks.log import HEADER_BYTES, PAGE_BYTES, SEGMENT_BYTES, Record
 
 FILE_NAME: Final = "index.db"
@@ -70,22 +70,6 @@ WHERE place + {_FOOTPRINT.format("blocks")} > (SELECT reach FROM ends WHERE segm
 """  # noqa: S608 - built from constants
 
 
-def open_database(path: Path, schema: str) -> sqlite3.Connection:
-    """Open a database and create its tables.  On failure, release its lock so that the caller can retry."""
-    db = sqlite3.connect(path)
-    try:
-        db.executescript(schema)
-    except sqlite3.Error:
-        db.close()
-        raise
-    return db
-
-
-def is_damage(error: sqlite3.DatabaseError) -> bool:
-    """Return whether an error means that the database file is corrupt, as opposed to a full or failing disk."""
-    return error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
-
-
 class IndexEntry(NamedTuple):
     """An index entry: a block's log record, and the run times of its last PUT and its garbage mark or 0."""
 
@@ -128,7 +112,10 @@ class Index:
     def entries(self, after: bytes, most: int) -> list[IndexEntry]:
         """Return up to ``most`` entries in name order, starting after the name ``after``."""
         rows = self._db.execute("SELECT * FROM blocks WHERE name > ? ORDER BY name LIMIT ?", (after, most))
-        return [IndexEntry(Record(*row[:4]), *row[4:]) for row in rows]
+        entries = [IndexEntry(Record(*row[:4]), *row[4:]) for row in rows]
+        if any(entry.record.name <= after for entry in entries):
+            raise DamagedDatabase("its rows are out of order")
+        return entries
 
     def owners(self) -> list[tuple[int, int, int]]:
         """Return the client number, block count and bytes on disk of each client that blocks are charged to."""
@@ -207,6 +194,10 @@ class Index:
         for segment in segments:
             if self._db.execute("DELETE FROM segments WHERE segment = ? AND NOT blocks", (segment,)).rowcount:
                 self._db.execute("DELETE FROM ends WHERE segment = ?", (segment,))
+
+    def check(self) -> None:
+        """Read the whole database, and raise sqlite3.DatabaseError if it is damaged."""
+        check(self._db, _SCHEMA)
 
     def close(self) -> None:
         """Close the database."""

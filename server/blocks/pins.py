@@ -14,7 +14,7 @@ from typing import Final
 
 from qunfs.net.blocks.messages import ROWS_MAX, CatalogRow
 from qunfs.protocol.model.errors import StorageError
-from qunfs.server.blocks.index import is_damage, open_database
+from qunfs.server.blocks.database import DamagedDatabase, check, is_damage, open_database
 
 FILE_NAME: Final = "pins.db"
 _DROP_BATCH_SIZE: Final = 4096
@@ -158,13 +158,21 @@ class Pins:
         page = [(b"",)]
         while page:
             with self._transaction():
-                page = self._db.execute(query, (time_ns, page[-1][0], until_ns, _DROP_BATCH_SIZE)).fetchall()
+                (after,) = page[-1]
+                page = self._db.execute(query, (time_ns, after, until_ns, _DROP_BATCH_SIZE)).fetchall()
+                if page and page[-1][0] <= after:
+                    raise DamagedDatabase("its rows are out of order")
                 self._db.executemany("UPDATE pins SET until = ? WHERE name = ?", [(until_ns, *name) for name in page])
 
     def _note_drop(self, version: int) -> None:
         with self._transaction():
             self._db.execute("UPDATE dropped SET version = ?", (version,))
         self.dropped = version
+
+    def check(self) -> None:
+        """Read the whole database, to find any damage."""
+        with self._detecting_corruption():
+            check(self._db, _SCHEMA)
 
     def close(self) -> None:
         """Close the database."""

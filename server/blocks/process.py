@@ -6,7 +6,7 @@ import hashlib
 import os
 import socket
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from qunfs.base import malloc_tuning
@@ -16,7 +16,7 @@ from qunfs.cluster import Cluster
 from qunfs.host import directory_tracking, disks, metrics_channel
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.quorum import QuorumSystem
-from qunfs.server.blocks import folder, index, priority
+from qunfs.server.blocks import database, folder, index, priority
 from qunfs.server.blocks.request_handler import RequestHandler
 from qunfs.server.blocks.service import BlockService
 from qunfs.server.blocks.store import BlockStore, log
@@ -41,25 +41,26 @@ def run(
         disks.require_present(cluster, directory)
         _lock(directory)
         store = _open(cluster, server, durable)
-        fingerprint = _fingerprint(directory)  # Later, the path may lead to another disk.
-        service = make_service(cluster, server, make_answerer(store, cluster.quorums))
-        service.listen()
-        if line is not None:
-            service.reactor.add_reader(line.fileno(), lambda: metrics_channel.answer(line, service.figures))
-        _write_pid_file(pid_file(cluster, server))
-        malloc_tuning.keep_freed()
-        priority.lower_process()
-        is_lowered = is_marked = False
-        while True:
-            is_lowered = is_lowered or priority.lower_session()
-            # An empty store hides nothing if a late disk is mounted over it.
-            if not is_marked and (is_marked := store.usage().blocks > 0):
-                with contextlib.suppress(OSError):
-                    cluster.blocks_marker(server).write_bytes(fingerprint)
-            service.step()
+        with _suspecting_databases(store):
+            fingerprint = _fingerprint(directory)  # Later, the path may lead to another disk.
+            service = make_service(cluster, server, make_answerer(store, cluster.quorums))
+            service.listen()
+            if line is not None:
+                service.reactor.add_reader(line.fileno(), lambda: metrics_channel.answer(line, service.figures))
+            _write_pid_file(pid_file(cluster, server))
+            malloc_tuning.keep_freed()
+            priority.lower_process()
+            is_lowered = is_marked = False
+            while True:
+                is_lowered = is_lowered or priority.lower_session()
+                # An empty store hides nothing if a late disk is mounted over it.
+                if not is_marked and (is_marked := store.usage().blocks > 0):
+                    with contextlib.suppress(OSError):
+                        cluster.blocks_marker(server).write_bytes(fingerprint)
+                service.step()
     except sqlite3.DatabaseError as error:
         path = directory / index.FILE_NAME
-        if index.is_damage(error):
+        if database.is_damage(error):
             log.error("%s is damaged and will be rebuilt: check that disk", path)
             path.unlink()
         else:
@@ -70,6 +71,18 @@ def run(
     except QunfsError as error:
         log.error(BLOCK_SERVER_STOPS + "%s", server, explained(error) or error)
     return 1
+
+
+@contextlib.contextmanager
+def _suspecting_databases(store: BlockStore) -> Iterator[None]:
+    """Check the databases after an unexpected error.  A damaged row would cause it again after every restart."""
+    try:
+        yield
+    except (OSError, QunfsError, sqlite3.Error):
+        raise
+    except Exception:
+        store.check_databases()
+        raise
 
 
 def _open(cluster: Cluster, server: int, durable: bool) -> BlockStore:

@@ -35,9 +35,10 @@ from qunfs.protocol.model.change_feed_pages import ChangeFeedPage, ChangeLog
 from qunfs.protocol.model.errors import StorageError
 from qunfs.server.blocks import ballast, index, pins
 from qunfs.server.blocks.ballast import BALLAST_BYTES
+from qunfs.server.blocks.database import DamagedDatabase
 from qunfs.server.blocks.folder import DataDirectory
 from qunfs.server.blocks.index import Index, IndexEntry
-from qunfs.server.blocks.log import SEGMENT_BYTES, SUFFIX, Log, Record, footprint
+from qunfs.server.blocks.log import PAGE_BYTES, SEGMENT_BYTES, SUFFIX, Log, Record, footprint
 from qunfs.server.blocks.losses import LostDataRecord
 from qunfs.server.blocks.pins import Pins
 from qunfs.server.blocks.run_clock import RunClock, Uptime
@@ -437,6 +438,11 @@ class BlockStore:
             self._log.copy_next()
             self._allocate_ballast()
 
+    def check_databases(self) -> None:
+        """Read both databases in full, and raise the error for damage if one has any."""
+        self._index.check()
+        self._pins.check()
+
     def close(self) -> None:
         """Close the files without flushing anything, as if the process had been killed."""
         self._index.close()
@@ -563,6 +569,8 @@ class BlockStore:
 
     def _put_again(self, entry: IndexEntry, block: bytes | memoryview, owner: int) -> None:
         record = entry.record
+        if record.size != len(block) or record.place % PAGE_BYTES:  # Rewriting it would destroy other blocks.
+            raise DamagedDatabase("an entry is invalid")
         is_doubted = self.losses.is_unverified(entry) or record.name in self.losses
         is_sound = self._log.is_sound(record) if is_doubted else self._log.read(record) is not None
         if not is_sound:

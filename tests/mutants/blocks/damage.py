@@ -10,6 +10,8 @@ RULES = "docs/internals/blocks.md, verification"
 TESTS = "tests/server/blocks/test_verification.py::test_"
 SERVER = "docs/internals/blocks.md, what a server does"
 DISKS = "tests/server/blocks/test_file_systems.py::test_"
+DATABASES = "docs/internals/blocks.md, damaged databases"
+ROWS = "tests/server/blocks/test_database.py::test_"
 
 
 @mutant("one damaged block starts a verification", RULES, f"{TESTS}one_damaged_block_reveals_all")
@@ -46,3 +48,9 @@ def gaps_are_torn_ends() -> None:
 def old_segments_stay() -> None:
     """On btrfs, gc frees nothing of what an earlier release has written."""
     returns(BlockStore.reclaim, None)
+
+
+@mutant("the values in a database are checked", DATABASES, f"{ROWS}wrong_rows_cost_one_restart")
+def rows_are_trusted() -> None:
+    """The server fails at the same row after every restart."""
+    returns(BlockStore.check_databases, None)
