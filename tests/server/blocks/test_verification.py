@@ -1,7 +1,9 @@
 """The rules of docs/internals/blocks.md, "Verification"."""
 
 import sqlite3
+import tarfile
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -142,3 +144,12 @@ def test_a_damaged_block_that_an_earlier_release_has_noted_starts_it(store, tmp_
     store = opened(tmp_path)
     verify(store)
     assert (list(filter(store.has, NAMES)), store.condition().losses) == (SOUND, 5)
+
+
+def test_a_stored_verification_goes_on(tmp_path):
+    """The archive is of ``store``, after six steps."""
+    with tarfile.open(Path(__file__).with_name("verification.tar.xz")) as archive:
+        for member in archive:
+            (tmp_path / member.name).write_bytes(archive.extractfile(member).read())
+    store = opened(tmp_path)
+    assert (verify(store), list(filter(store.has, NAMES))) == (5, SOUND)
