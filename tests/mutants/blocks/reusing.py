@@ -28,7 +28,7 @@ def shorter_pins_are_relied_on() -> None:
 @mutant("no pins from before a drop count", TAKING, f"{AFTER}[drop]")
 def dropped_pins_are_relied_on() -> None:
     """A new snapshot has blocks whose pins a drop has ended."""
-    wrap(_ReusableLeaf.is_pinned, lambda real, leaf, until_ns, _, listed: real(leaf, until_ns, leaf.drops, listed))
+    wrap(_ReusableLeaf.is_pinned, lambda real, leaf, until_ns, _, listed: real(leaf, until_ns, leaf.premises, listed))
 
 
 @mutant("only pins of listed snapshots count", TAKING, f"{AFTER}[unlisted]")

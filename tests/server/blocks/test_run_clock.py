@@ -166,3 +166,20 @@ def test_a_stored_clock_goes_on(tmp_path: Path) -> None:
     with closing(BlockStore(tmp_path, IDENTITY, False, lambda: 30000 * DAY)) as store:
         assert [row.until_ns for row in store.catalog()] == [30006 * DAY]
         assert [one.condemned_ns for one in store.page(b"")] == [29999 * DAY] * 2
+
+
+def test_a_put_during_the_walk_protects_although_a_restart_forgets_it(tmp_path):
+    machine = Machine(tmp_path)
+    blocks = blocks_of(2, 1)
+    names = fill(machine.store, blocks)
+    machine.store.page(b"")
+    machine.run(DAY)
+    began = machine.date
+    machine.run(SECOND)
+    fill(machine.store, blocks)
+    machine.run(DAY)
+    machine.restart(SECOND)
+    machine.run(SECOND)
+    assert not machine.store.condemn(names, began)
+    assert machine.store.condemn(names, machine.date) == set(names)
+    machine.store.close()
