@@ -17,6 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from qunfs.base import btrfs
 from qunfs.base.paths import replacing, sync_directory
 
 log = logging.getLogger("qunfs.server")
@@ -27,12 +28,6 @@ _FIEMAP: Final = struct.Struct("QQIII4x")
 _FIEMAP_EXTENT: Final = struct.Struct("Q8xQ32x")
 """An extent's offset in the file, and its length."""
 _EXTENTS_AT_ONCE: Final = 256
-_FS_IOC_GETFLAGS: Final = 0x80086601
-_FS_IOC_SETFLAGS: Final = 0x40086602
-_FLAGS: Final = struct.Struct("I4x")
-_FS_NOCOW_FL: Final = 0x00800000
-_BTRFS_IOC_FS_INFO: Final = 0x8400941F
-_BTRFS_FS_INFO_BYTES: Final = 1024
 _LEFT_FREE_BYTES: Final = 1 << 20
 """Disk space that a copy leaves free, for the small files that come after it."""
 
@@ -74,10 +69,10 @@ def disable_copy_on_write(path: Path) -> None:
     if not is_on_btrfs(path.parent):
         return
     with open(os.open(path, os.O_RDWR | os.O_CREAT, 0o600), "rb") as file:
-        if _flags(file.fileno()) & _FS_NOCOW_FL:
+        if btrfs.is_nocow(file.fileno()):
             return
         if not os.fstat(file.fileno()).st_size:
-            _set_no_copy_on_write(file.fileno())
+            btrfs.set_nocow(file.fileno())
             return
         try:
             _replace_with_copy(path, file.fileno())
@@ -96,24 +91,7 @@ def disable_copy_on_write(path: Path) -> None:
 
 def is_on_btrfs(directory: Path) -> bool:
     """Return whether a directory lies on btrfs."""
-    opened = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        fcntl.ioctl(opened, _BTRFS_IOC_FS_INFO, bytes(_BTRFS_FS_INFO_BYTES))
-    except OSError:
-        return False
-    finally:
-        os.close(opened)
-    return True
-
-
-def _flags(file: int) -> int:
-    return int(_FLAGS.unpack(fcntl.ioctl(file, _FS_IOC_GETFLAGS, bytes(_FLAGS.size)))[0])
-
-
-def _set_no_copy_on_write(file: int) -> None:
-    """Make NOCOW an empty file's only attribute.  btrfs refuses it together with compression, which is inherited."""
-    fcntl.ioctl(file, _FS_IOC_SETFLAGS, _FLAGS.pack(0))
-    fcntl.ioctl(file, _FS_IOC_SETFLAGS, _FLAGS.pack(_FS_NOCOW_FL))
+    return btrfs.uuid_of(directory) is not None
 
 
 def _bytes_to_copy(file: int) -> int:
@@ -131,7 +109,7 @@ def _replace_with_copy(path: Path, old: int) -> None:
         with draft.open("xb", buffering=0) as file:
             new = file.fileno()
             os.fchmod(new, stat.S_IMODE(status.st_mode))
-            _set_no_copy_on_write(new)
+            btrfs.set_nocow(new)
             for offset, length in _extents(old, status.st_size):
                 _copy_range(old, new, offset, min(offset + length, status.st_size))
             os.ftruncate(new, status.st_size)

@@ -18,9 +18,10 @@ from itertools import pairwise
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
+from qunfs.base import btrfs
 from qunfs.base.open_files import open_files
 from qunfs.base.own_code import daemon_environment, module_words, python_command
-from qunfs.base.paths import absolute, make_folder, open_for_appending, open_log, read_small, replacing, write_draft
+from qunfs.base.paths import absolute, make_folder, open_for_appending, open_log, read_small, replacing
 from qunfs.base.system_errors import process_remedy
 from qunfs.host import deaths, directory_tracking
 from qunfs.protocol.model.errors import LocalError
@@ -446,23 +447,43 @@ def _claim_pid_file(cluster: "Cluster", server: int, pid: int) -> int:
         if running is not None and running != pid:
             return running
         try:
-            with replacing(path) as draft:  # Replace atomically, so that a reader never sees a partial pid.
-                write_draft(draft, f"{pid}\n")
-        # The disk may be full.  After a crash the old file still exists and can be overwritten in place.
+            _replace_pid_file(path, pid)
+        # The disk may be full.  The previous run's file can still be overwritten in place.
         except OSError:
             if not path.exists():
-                raise
+                if not _spare_of(path).exists():
+                    raise
+                _spare_of(path).rename(path)
             with path.open("r+b", buffering=0) as file:
                 file.write(f"{pid}\n".encode().ljust(_PID_BYTES, b"\n"))
     return pid
 
 
+def _replace_pid_file(path: Path, pid: int) -> None:
+    """Write a pid file that can be overwritten on a full disk.  A reader never sees a partial pid."""
+    with replacing(path) as draft:
+        draft.unlink(missing_ok=True)
+        with draft.open("xb") as file:
+            data = f"{pid}\n".encode()
+            if btrfs.uuid_of(path.parent) is not None:
+                btrfs.set_nocow(file.fileno())
+                data = data.ljust(btrfs.NOT_INLINE_BYTES, b"\n")
+            file.write(data)
+
+
+def _spare_of(pid_file: Path) -> Path:
+    return pid_file.with_name(f".{pid_file.name}.spare")
+
+
 def _remove_pid_file(cluster: "Cluster", server: int, pid: int) -> None:
-    """Delete a replica's pid file if it still contains ``pid``."""
+    """Remove a replica's pid file if it still contains ``pid``.  Keep it as a spare: a full disk takes no new file."""
     path = _pid_file(cluster, server)
     with contextlib.suppress(FileNotFoundError, ValueError), _pid_files_locked(cluster):
         if int(read_small(path)) == pid:
-            path.unlink()
+            try:
+                path.replace(_spare_of(path))
+            except OSError:
+                path.unlink()
 
 
 def _is_started_with(pid: int, module: str, arguments: Sequence[str]) -> bool:

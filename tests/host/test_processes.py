@@ -12,6 +12,7 @@ from qunfs import cluster
 from qunfs.cluster import Cluster
 from qunfs.host import processes
 from qunfs.protocol.model.errors import LocalError
+from tests.support import disks
 
 pytestmark = pytest.mark.full
 
@@ -186,3 +187,18 @@ def test_canonical_resolves_the_way_but_not_the_last_part(tmp_path: Path) -> Non
     (tmp_path / "link").symlink_to("real")
     (tmp_path / "real" / "m").symlink_to("/nowhere")
     assert processes.canonical(tmp_path / "link" / "x" / ".." / "m") == tmp_path / "real" / "m"
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("kind", ["xfs", "btrfs"])
+def test_a_pid_file_is_written_on_a_full_disk(tmp_path, kind):
+    disks.format_image(tmp_path / "image", kind)
+    with disks.disk(tmp_path / "disk", "loop", tmp_path / "image") as disk:
+        full = cluster.create(disk / "c", b=0, clients=1)
+        processes._claim_pid_file(full, 0, 4_194_301)
+        disks.fill_for_good(disk)
+        for pid in (4_194_302, 4_194_303):  # After a kill, and after a stop.
+            assert processes._claim_pid_file(full, 0, pid) == pid
+            assert int((full.run_directory / "server-0.pid").read_text()) == pid
+            processes._remove_pid_file(full, 0, pid)
+            assert not (full.run_directory / "server-0.pid").exists()

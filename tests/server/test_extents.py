@@ -26,13 +26,6 @@ def disk(request, tmp_path):
         yield mounted
 
 
-def fill(disk: Path) -> None:
-    disks.leave_free(disk, 1 << 20)
-    for attempt in range(3):  # Both give back space that they had reserved for the writes.
-        disks.fill(disk / f"rest {attempt}")
-        subprocess.run(["sync", "-f", disk], check=True)
-
-
 def make(data: Path, durability: str) -> None:
     open_store(data, {}, durability).close(clean=False)
     with closing(KeptRows(data / "registers", durability)) as rows:
@@ -74,7 +67,7 @@ def in_a_child(data: Path, durability: str) -> subprocess.CompletedProcess[str]:
 def test_a_full_xfs_keeps_the_reserve(disk):
     for durability in ("sync", "async"):
         make(disk / durability, durability)
-    fill(disk)
+    disks.fill_for_good(disk)
     for durability in ("sync", "async"):
         restart_and_remove(disk / durability, durability)
 
@@ -89,7 +82,7 @@ def test_new_and_existing_files_are_overwritten_on_a_full_btrfs(disk, durability
     open_store(disk / "old", {}, durability).close(clean=False)
     KeptRows(disk / "old/registers", durability).close()
     assert (disk / "old/data.mdb").stat().st_uid == 1234
-    fill(disk)
+    disks.fill_for_good(disk)
     for name in ("new", "old"):
         done = in_a_child(disk / name, durability)
         assert done.returncode == 0, done.stderr
@@ -99,7 +92,7 @@ def test_new_and_existing_files_are_overwritten_on_a_full_btrfs(disk, durability
 def test_existing_files_on_a_btrfs_that_is_already_full_give_an_error(disk):
     make(data := disk / "data", "sync")
     as_of_an_earlier_release(data)
-    fill(disk)
+    disks.fill_for_good(disk)
     done = in_a_child(data, "sync")
     assert done.returncode == 1
     assert StorageError.__name__ in done.stderr

@@ -68,6 +68,14 @@ def leave_free(directory: Path, size: int) -> None:
     subprocess.run(["sync", "-f", directory], check=True)
 
 
+def fill_for_good(directory: Path) -> None:
+    """Fill an XFS or btrfs, which at each sync give back space that they had reserved for the writes."""
+    leave_free(directory, 1 << 20)
+    for attempt in range(3):
+        fill(directory / f"rest {attempt}")
+        subprocess.run(["sync", "-f", directory], check=True)
+
+
 def fill_inodes(directory: Path) -> None:
     """Take every inode that is left."""
     with suppress(OSError):

@@ -13,7 +13,6 @@ records a *witness* in an extended attribute, which is saved together with the s
 unsynced tail, and the position of a nonzero byte in it.
 """
 
-import fcntl
 import json
 import logging
 import os
@@ -25,6 +24,7 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
+from qunfs.base.btrfs import uuid_of
 from qunfs.base.paths import give_to_owner, read_small, replacing, sync_directory
 from qunfs.client.driver.wall_clock import WALL
 from qunfs.client.vfs.background_free import NO_ROOM
@@ -49,10 +49,6 @@ byte relative to that start.
 """
 _OBJECT_MASK: Final = 0xFFFFFFFF
 _BLOCK: Final = 4096
-
-_BTRFS_IOC_FS_INFO: Final = 0x8400941F
-_BTRFS_FS_INFO: Final = struct.Struct("16x16s992x")
-"""The reply to that ioctl, of which only the file system's UUID is read."""
 
 
 class PowerCutSpan(NamedTuple):
@@ -114,14 +110,8 @@ def _id_in_this_boot(mounted: list[int]) -> str:
 
 def _btrfs_id(folder: Path) -> str | None:
     """Return the UUID of the btrfs that holds a folder, or None if it lies on another file system."""
-    fd = os.open(folder, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        (identity,) = _BTRFS_FS_INFO.unpack(fcntl.ioctl(fd, _BTRFS_IOC_FS_INFO, bytes(_BTRFS_FS_INFO.size)))
-    except OSError:
-        return None
-    finally:
-        os.close(fd)
-    return str(uuid.UUID(bytes=identity))
+    identity = uuid_of(folder)
+    return None if identity is None else str(uuid.UUID(bytes=identity))
 
 
 def _saved_until(folder: Path, since: int) -> int:

@@ -1,9 +1,10 @@
 """Broken rules for the end of the log, and for overwriting files on a full disk."""
 
+from qunfs.host import processes
 from qunfs.server import _extents, _last_record
 from qunfs.server.journal import Journal
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import returns, wrap
+from tests.mutants.patching import replace, returns, wrap
 
 END = "docs/internals/decisions.md, the end of the log"
 END_TESTS = "tests/server/test_last_record.py"
@@ -44,3 +45,9 @@ def reserve_allocated_again() -> None:
 def files_stay_copy_on_write() -> None:
     """A full btrfs stops the server."""
     returns(_extents.disable_copy_on_write, None)
+
+
+@mutant("3: the pid file is reused", FULL, "tests/host/test_processes.py::test_a_pid_file_is_written_on_a_full_disk")
+def pid_file_deleted() -> None:
+    """A stopped server does not start on a full XFS."""
+    replace(processes._remove_pid_file, lambda cluster, server, _pid: processes._pid_file(cluster, server).unlink())

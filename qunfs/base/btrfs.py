@@ -1,0 +1,40 @@
+"""Recognize btrfs, and have it overwrite a file in place, as a full disk requires."""
+
+import fcntl
+import os
+import struct
+from pathlib import Path
+from typing import Final
+
+NOT_INLINE_BYTES: Final = 4096
+"""btrfs may keep a smaller file in its metadata, where it cannot be overwritten on a full disk."""
+
+_BTRFS_IOC_FS_INFO: Final = 0x8400941F
+_FS_INFO: Final = struct.Struct("16x16s992x")
+"""The reply to that ioctl, of which only the file system's UUID is read."""
+_FS_IOC_GETFLAGS: Final = 0x80086601
+_FS_IOC_SETFLAGS: Final = 0x40086602
+_FLAGS: Final = struct.Struct("I4x")
+_FS_NOCOW_FL: Final = 0x00800000
+
+
+def uuid_of(directory: Path) -> bytes | None:
+    """Return the UUID of the btrfs that holds a directory, or None if it lies on another file system."""
+    opened = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        return bytes(_FS_INFO.unpack(fcntl.ioctl(opened, _BTRFS_IOC_FS_INFO, bytes(_FS_INFO.size)))[0])
+    except OSError:
+        return None
+    finally:
+        os.close(opened)
+
+
+def is_nocow(file: int) -> bool:
+    """Return whether a file on btrfs is overwritten in place.  Raises OSError."""
+    return bool(_FLAGS.unpack(fcntl.ioctl(file, _FS_IOC_GETFLAGS, bytes(_FLAGS.size)))[0] & _FS_NOCOW_FL)
+
+
+def set_nocow(file: int) -> None:
+    """Have an empty file on btrfs overwritten in place.  Raises OSError."""
+    fcntl.ioctl(file, _FS_IOC_SETFLAGS, _FLAGS.pack(0))  # It may have inherited compression, which excludes NOCOW.
+    fcntl.ioctl(file, _FS_IOC_SETFLAGS, _FLAGS.pack(_FS_NOCOW_FL))
