@@ -54,6 +54,8 @@ def test_it_does_what_a_model_does_through_crashes(tmp_path, seed):
 def test_a_put_during_the_walk_protects_and_a_later_one_pardons(tmp_path):
     store, blocks = opened(tmp_path), blocks_of(0, 1)
     names = fill(store, blocks)
+    for _ in range(100):  # The first put must look old even though the restart sets the run clock back.
+        now()
     store.page(b"")
     began = now()
     fill(store, blocks)
