@@ -16,6 +16,7 @@ from qunfs.cluster import Cluster, fork_check
 from qunfs.cluster.credentials import credentials_of
 from qunfs.host.processes import replica_pid
 from qunfs.maintenance.scan.histories import PATIENCE_S
+from qunfs.net import name_lookups
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import nfsstat3
 from qunfs.objects import REGISTRY
@@ -101,6 +102,9 @@ def _diagnosis(core: QuClient, briefly: bool = False) -> str:
     stopped = [server for server in here if replica_pid(cluster, server) is None]
     if len(stopped) == cluster.n:
         return f"no server runs; start them: qunfs up {where}"
+    named = [one for one in cluster.servers if name_lookups.is_awaited((one.host, one.port))]
+    if named and {one.index for one in named} == set(core.unreached()):
+        return f"no name server has given this machine the address of {named[0].host}; see: qunfs status {where}"
     reason = core._why_waiting(time.monotonic()) if core.waiting(0.0) else "no answer from the replicas"
     answering = [server for server in range(cluster.n) if server not in core._client.rpc.silent(time.monotonic())]
     if briefly and (lacking := cluster.quorums.lacking(mask_of(answering))):

@@ -34,11 +34,18 @@ class Lookup(NamedTuple):
 
 
 _known: dict[Target, Lookup] = {}
+_begun: set[Target] = set()
 
 
 def known(target: Target) -> Lookup | None:
     """Return what is known about a target, or None if no lookup has ended or been waited for."""
     return _known.get(target)
+
+
+def is_awaited(target: Target) -> bool:
+    """Return whether this process needs a target's addresses, and no name server has replied yet."""
+    last = _known.get(target, Lookup())
+    return target in _begun and not last.addresses and last.failure == PENDING
 
 
 def numeric(target: Target) -> Sequence[Address]:
@@ -51,6 +58,7 @@ def numeric(target: Target) -> Sequence[Address]:
 
 def start(target: Target, on_result: Callable[[Lookup], None] | None = None) -> threading.Thread:
     """Begin a lookup in a new thread, which also calls ``on_result``."""
+    _begun.add(target)
     thread = threading.Thread(target=_run, args=(target, on_result), daemon=True)
     thread.start()
     return thread

@@ -179,6 +179,7 @@ def test_a_dial_does_not_wait_again_for_a_slow_name_server(bench, records, monke
 def test_a_lookup_that_never_ends_is_not_the_servers_time_out(bench, records, monkeypatch):
     monkeypatch.setattr(name_lookups, "_run", lambda *_: None)
     (client := bench.client()).reactor.dial(SERVER, NAME, 0)
+    assert name_lookups.is_awaited((NAME, 0))
     bench.now += DEFAULT_NETWORK_LIMITS.handshake_seconds_max
     assert outcome(bench, client) == ["dial failed"]
     assert cause_of(client.dial_failures[0][1]) == NO_NAME_SERVICE
