@@ -25,7 +25,7 @@ _pack: Final = struct.Struct("<I").pack
 
 
 class RowDamaged(DataLost):
-    """A row has a wrong checksum.  The store can be opened again without it; see :mod:`_damaged_rows`."""
+    """A row or a page is damaged.  The store may be opened again without it; see :mod:`database_checks`."""
 
 
 def with_checksums(rows: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
@@ -52,39 +52,33 @@ def get(cursor: "lmdb.Cursor[bytes]", key: bytes) -> bytes | None:
         if found == key:
             return stored[:-CHECKSUM_BYTES]
         if found < key:
-            raise lmdb.CorruptedError(_OUT_OF_ORDER)
+            raise RowDamaged(_OUT_OF_ORDER)
         _verify_previous(cursor, cursor.prev(), key)
     else:
         _verify_previous(cursor, cursor.last(), key)
     return None
 
 
-def scan(cursor: "lmdb.Cursor[bytes]", start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the rows with start <= key < stop.  Raises RowDamaged or lmdb.Error."""
-    has_previous = cursor.prev() if cursor.set_range(start) else cursor.last()
-    _verify_previous(cursor, has_previous, start)
-    if cursor.next() if has_previous else cursor.first():
-        for key, stored in cursor.iternext():
-            _verify(key, stored)
+def scan(
+    cursor: "lmdb.Cursor[bytes]", start: bytes, stop: bytes | None, are_checksummed: bool
+) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the rows with start <= key < stop, in order.  Raises RowDamaged or lmdb.Error."""
+    has_row = cursor.set_range(start)
+    if are_checksummed:
+        has_previous = cursor.prev() if has_row else cursor.last()
+        _verify_previous(cursor, has_previous, start)
+        has_row = cursor.next() if has_previous else cursor.first()
+    if has_row:
+        for key, value in cursor.iternext():
+            if are_checksummed:
+                _verify(key, value)
+                value = value[:-CHECKSUM_BYTES]
             if key < start:
-                raise lmdb.CorruptedError(_OUT_OF_ORDER)
+                raise RowDamaged(_OUT_OF_ORDER)
             if stop is not None and key >= stop:
                 return
             start = key + b"\0"
-            yield key, stored[:-CHECKSUM_BYTES]
-
-
-def sound_rows(cursor: "lmdb.Cursor[bytes]", start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the rows of a range that have right checksums."""
-    # A damaged key can mislead the search either way, so go back to a sound row before the range.
-    has_row = cursor.set_range(start) or cursor.last()
-    while has_row and (cursor.key() >= start or not is_sound(*cursor.item())):
-        has_row = cursor.prev()
-    for key, stored in cursor.iternext() if has_row or cursor.first() else ():
-        if key >= start and is_sound(key, stored):
-            if stop is not None and key >= stop:
-                return
-            yield key, stored[:-CHECKSUM_BYTES]
+            yield key, value
 
 
 def change(cursor: "lmdb.Cursor[bytes]", stored_rows: list[tuple[bytes, bytes]], removed: list[bytes]) -> None:
@@ -104,7 +98,7 @@ def change(cursor: "lmdb.Cursor[bytes]", stored_rows: list[tuple[bytes, bytes]],
             if has_next:
                 _verify(row[0], row[1])
                 if row[0] <= key:
-                    raise lmdb.CorruptedError(_OUT_OF_ORDER)
+                    raise RowDamaged(_OUT_OF_ORDER)
             _verify_previous(cursor, (cursor.prev() if has_next else cursor.last()) and cursor.prev(), key)
         previous, following = key, row
     for key in removed:
@@ -134,4 +128,4 @@ def _verify_previous(cursor: "lmdb.Cursor[bytes]", exists: bool, key: bytes) -> 
         found, stored = cursor.item()
         _verify(found, stored)
         if found >= key:
-            raise lmdb.CorruptedError(_OUT_OF_ORDER)
+            raise RowDamaged(_OUT_OF_ORDER)

@@ -1,99 +1,268 @@
-"""Find the rows with wrong checksums, and replace them by marks that have their objects repaired.
+"""Find the damage in a database, and work out the rows of a sound copy, with marks that have objects repaired.
 
-A wrong checksum can turn up in the middle of any change.  So the replica abandons its store as in a crash, and this
-module cleans the database before the log is replayed.  No other code meets a damaged row.
+Damage can turn up in the middle of any change.  So the replica abandons its store as in a crash, and the database is
+replaced before the log is replayed.  No other code meets a damaged row.
 """
 
-import math
-from collections.abc import Callable, Iterable
-from typing import Final, NamedTuple
+import errno
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import Final
 
-import lmdb
-
-from qunfs.protocol.model.limits import Limits
-from qunfs.protocol.replica.reaping import _FULL_SCAN_EVERY
 from qunfs.protocol.replica.startup import _CORRECTED
-from qunfs.protocol.store.interface import Rows
+from qunfs.protocol.store.interface import end_of, patched
 from qunfs.protocol.store.large_states import _BUILT, _GROUNDS, _UNUSED, AREA_BYTES, _areas_in
-from qunfs.protocol.store.layout import BURIED, DAMAGED, ENDED, HEADER, ID_END, PACKED, RECORDS, STATE
-from qunfs.protocol.store.object_counts import _COUNTS
-from qunfs.protocol.store.versions import _NOTE
-from qunfs.server._checksums import CHECKSUM_BYTES, corrected, is_sound, sound_rows
+from qunfs.protocol.store.layout import _NOTE, BURIED, DAMAGED, ENDED, HEADER, ID_END, PACKED, RECORDS, STATE, key_of
+from qunfs.protocol.store.lost_ranges import LOST_RANGES, MARK_COUNT, IdRange, pack_ranges, unpack_ranges
+from qunfs.protocol.store.object_counts import _COUNTS, _PACKED
+from qunfs.protocol.store.versions import _META
+from qunfs.server._checksums import CHECKSUM_BYTES, corrected
+from qunfs.server._pages import Gap, Pages, Row, rows_between
 
 _OF_OBJECTS: Final = (HEADER, STATE, RECORDS, PACKED, ENDED, DAMAGED, BURIED, _GROUNDS)
 """The kinds of rows whose keys begin with an object's id."""
+_ONE_PER_OBJECT: Final = (HEADER, PACKED, BURIED)
+"""The kinds of which each object has exactly one row in all."""
 _DISPENSABLE: Final = (_BUILT, _UNUSED, _COUNTS)
 """The other kinds of rows that a replica can lose."""
-_PROGRESS_ROWS: Final = 100_000
-_SLICE_BYTES: Final = 256 << 10
-"""Bytes that one step of the background scan reads, which takes a millisecond or two, plus the wait for the disk."""
+_OWN_ROWS: Final = ((b"\0", b"\1"), (_META, _META + b"\0"), (_NOTE, end_of(_NOTE)))
+"""The key ranges of the rows that the peers cannot supply."""
+_PROGRESS_LEAVES: Final = 1_000
+_ID_BYTES: Final = ID_END - 1
+_BEYOND_KEYS: Final = b"\xff" * 512
 
 
-class Damage(NamedTuple):
-    """The result of verifying all rows."""
-
-    rows: int
-    """Number of damaged rows."""
-    changes: dict[bytes, bytes | None]
-    """The rows that replace the damaged ones.  A value of None deletes a row."""
-    is_fatal: bool
-    """True if a lost row belongs to no object, so that the peers cannot supply it."""
+def _nothing() -> None:
+    pass
 
 
-def find_damage(
-    transaction: "lmdb.Transaction[bytes]", can_repair: bool, progress: Callable[[], None] = lambda: None
-) -> Damage:
-    """Verify all rows of a database that has checksums.  Raises lmdb.Error.
+class Survey:
+    """The result of reading every page of a database, and a reader of the sound rows.
+
+    Raises RowDamaged if the headers are unusable.  ``progress`` is called now and then.
+    """
+
+    def __init__(self, pages: Pages, progress: Callable[[], None] = _nothing) -> None:
+        self.pages = pages
+        self._progress = progress
+        is_header_sound = pages.check_header()
+        self._read()
+        self.is_sound = is_header_sound and self._is_complete() and not self.damaged
+        self.is_sound &= not self._leaves or pages.depth == pages.tree.depth
+        if self.gaps:
+            # If all rows are there and in order nonetheless, the damage is only in what leads to them.
+            pages.set_lenient(True)
+            self._read(until_gap=True)
+            if not self._is_complete():
+                pages.set_lenient(False)
+                self._read()
+        self._damaged_set = set(self.damaged)
+        is_count_flipped = (self.count ^ pages.tree.entries).bit_count() == 1 and self._leaf_count == pages.tree.leaves
+        self.lacks_rows = not self.gaps and not self._is_complete() and not is_count_flipped
+        """True if rows are missing, and nothing tells which."""
+
+    def _read(self, until_gap: bool = False) -> None:
+        self.damaged: list[Row] = []
+        """The rows with wrong checksums, as they are stored."""
+        self.gaps: list[tuple[bytes, bytes]] = []
+        """The start and the stop of each key range that was lost with a page."""
+        self.count = self._leaf_count = self._large_bytes = 0
+        self._first_keys: list[bytes] = []
+        self._leaves: list[int] = []
+        start: bytes | None = None
+        for found in self.pages.walk():
+            if isinstance(found, Gap):
+                start = found.start if start is None else min(start, found.start)
+                if until_gap:
+                    break
+                continue
+            if self._leaf_count % _PROGRESS_LEAVES == 0:
+                self._progress()
+            self._leaf_count += 1
+            self.count += len(found.rows) + len(found.damaged)
+            self.damaged += found.damaged
+            self._large_bytes += found.large_bytes
+            if found.rows:
+                self._first_keys.append(found.rows[0][0])
+                self._leaves.append(found.number)
+                if start is not None:
+                    self.gaps.append((start, found.rows[0][0]))
+                    start = None
+        if start is not None:
+            self.gaps.append((start, _BEYOND_KEYS))
+
+    def _is_complete(self) -> bool:
+        return not self.gaps and self.count == self.pages.tree.entries
+
+    def size(self) -> int:
+        """Return about how many bytes the readable pages take, whatever the header says."""
+        return self._leaf_count * self.pages.page_bytes + self._large_bytes
+
+    def scan(self, start: bytes = b"", stop: bytes | None = None) -> Iterator[Row]:
+        """Yield the sound rows with start <= key < stop."""
+        for at in range(max(0, bisect_right(self._first_keys, start) - 1), len(self._leaves)):
+            if stop is not None and self._first_keys[at] >= stop:
+                return
+            leaf = self.pages.leaf(self._leaves[at])
+            if leaf is None or not self._damaged_set.issuperset(leaf.damaged):
+                raise OSError(errno.EIO, "a page was read differently the second time")
+            if at % _PROGRESS_LEAVES == 0:
+                self._progress()
+            yield from rows_between(leaf.rows, start, stop)
+
+
+class Replacement:
+    """The rows of a replica's database without its damage.
 
     A single flipped bit is corrected, which also reveals the object of a damaged key.  Other damage can pass for one
     bit, though rarely, so the object is marked all the same if the replica ``can_repair`` it from its peers.
+    ``initial`` has the objects that have a state even without a header.
     """
-    changes: dict[bytes, bytes | None] = {}
-    lost: list[bytes] = []
-    doubted: list[bytes] = []
-    areas: set[bytes] = set()
-    owners: dict[bytes, bytes] = {}
-    count, previous = 0, b""
-    for number, (key, stored) in enumerate(transaction.cursor()):
-        if number % _PROGRESS_ROWS == 0:
-            progress()
-        value = stored[:-CHECKSUM_BYTES]
-        if is_sound(key, stored):
-            if key <= previous:
-                raise lmdb.CorruptedError("its rows are out of order")
-            previous = key
-        else:
-            count += 1
+
+    def __init__(self, survey: Survey, can_repair: bool, initial: Collection[int] = ()) -> None:
+        self._survey = survey
+        self.changes: dict[bytes, bytes | None] = {}
+        """What differs from the sound rows.  A value of None deletes a row."""
+        self._corrected: list[tuple[bytes, bytes | None]] = []
+        lost, doubted = self._correct()
+        self._corrected = sorted(self.changes.items())
+        self._uncounted = self._count_missing()
+        self._gaps = self._narrowed_gaps()
+        lacks_own_rows = not all(map(_can_be_lost, lost)) or any(self._is_lost(*keys) for keys in _OWN_ROWS)
+        self.is_fatal = lacks_own_rows or survey.lacks_rows
+        """True if a row is lost that belongs to no object, or to an unknown one."""
+        owners = {area: key[1:] for key, value in self._of_kind(_GROUNDS) for area in _areas_in(value)}
+        names = _objects_of(lost + doubted if can_repair else lost, owners)
+        names |= {name for area, name in owners.items() if self._is_lost(area, end_of(area))}
+        names |= self._partly_lost(initial)
+        names |= self._wholly_lost()
+        marks = {DAMAGED + name for name in names if not self._has(BURIED + name)}
+        self.changes.update(dict.fromkeys(marks, b""))
+        if marks:
+            marks.update(key for key, _ in self._of_kind(DAMAGED))
+            self.changes[_NOTE + MARK_COUNT] = b"%d" % len(marks)
+        elif _NOTE + LOST_RANGES not in self.changes:  # No repair will follow, which status would count.
+            self.changes[_NOTE + _CORRECTED] = b"1"
+        self.changes[_COUNTS] = None  # The store then counts its objects anew.
+        areas = {key[:AREA_BYTES] for key, _ in self._of_kind(_BUILT)}
+        self.changes.update({_UNUSED + area: b"" for area in areas - owners.keys()})
+
+    def rows(self) -> Iterator[Row]:
+        """Yield all rows in order."""
+        return patched(self._survey.scan(), 0, sorted(self.changes.items()))
+
+    def _correct(self) -> tuple[list[bytes], list[bytes]]:
+        """Correct the damaged rows where possible.  Return the keys of the lost rows, and of the corrected ones."""
+        lost: list[bytes] = []
+        doubted: list[bytes] = []
+        for key, stored in self._survey.damaged:
             if (row := corrected(key, stored)) is not None:
-                key, value = row
-                doubted.append(key)
-                if _has(transaction, key):  # It was written again while its key was damaged.
-                    continue
-            elif not _is_tombstone(key, value):  # A tombstone has no value that could be wrong.
+                doubted.append(row[0])
+                if not self._has(row[0]):  # Otherwise it was written again while its key was damaged.
+                    self.changes[row[0]] = row[1]
+            elif _is_tombstone(key, stored[:-CHECKSUM_BYTES]):  # A tombstone has no value that could be wrong.
+                self.changes[key] = b""
+            else:
                 lost.append(key)
-                continue
-            changes[key] = value
-        if key[:1] == _BUILT:
-            areas.add(key[:AREA_BYTES])
-        elif key[:1] == _GROUNDS:
-            owners.update(dict.fromkeys(_areas_in(value), key[1:]))
-    if count:
-        changes[_COUNTS] = None  # The store then counts its objects anew.
-        changes.update({_UNUSED + area: b"" for area in areas - owners.keys()})
-    for name in _objects_of(lost + doubted if can_repair else lost, owners):
-        if BURIED + name not in changes and not _has(transaction, BURIED + name):
-            changes[DAMAGED + name] = b""
-    if count and not any(key[:1] == DAMAGED for key in changes):  # No repair will follow, which status would count.
-        changes[_NOTE + _CORRECTED] = b"1"
-    return Damage(count, changes, not all(map(_can_be_lost, lost)))
+        return lost, doubted
+
+    def _partly_lost(self, initial: Collection[int]) -> set[bytes]:
+        """Return the packed ids of the objects that have a header, and may have had rows in a gap.
+
+        The index of removed objects does not count, since the daily scan for them does without it.
+        """
+        names = {key_of(STATE, obj)[1:] for obj in initial if self._is_lost(*_rows_of(key_of(STATE, obj)))}
+        names = {name for name in names if not self._has(PACKED + name)}
+        for first, last in self._lost_ids(STATE, RECORDS, _GROUNDS):
+            names |= self._names(HEADER, first, last)
+        return names
+
+    def _wholly_lost(self) -> set[bytes]:
+        """Note the ranges in which objects may be gone, and return the packed ids of those that have left a trace."""
+        ranges = self._lost_ids(*_ONE_PER_OBJECT)
+        traces = {kind: set[bytes]() for kind in (STATE, RECORDS, _GROUNDS, ENDED)}
+        for first, last in ranges:
+            whole = self._names(HEADER, first, last) | self._names(PACKED, first, last)
+            whole |= self._names(BURIED, first, last) | self._names(DAMAGED, first, last)
+            for kind, found in traces.items():
+                found |= self._names(kind, first, last) - whole
+        if self._uncounted == (len(traces[RECORDS]), 0):  # Each object that is gone has left versions behind.
+            ranges = []
+        # Without a header, an initial state is no sign of a loss.
+        headless = {name for name in traces.pop(STATE) if self._is_lost(*_rows_of(HEADER + name))}
+        names = headless.union(*traces.values())
+        if self._lost_ids(DAMAGED) and len(list(self._of_kind(DAMAGED))) < int(self._get(_NOTE + MARK_COUNT) or 0):
+            for first, last in self._lost_ids(DAMAGED):
+                ranges.append((first, last))
+                for kind in (HEADER, PACKED, STATE, RECORDS):
+                    names |= self._names(kind, first, last)
+        if ranges:
+            ranges += unpack_ranges(self._get(_NOTE + LOST_RANGES) or b"")
+            self.changes[_NOTE + LOST_RANGES] = pack_ranges(ranges)
+        return names
+
+    def _count_missing(self) -> tuple[int, int] | None:
+        """Return how many objects and how many tombstones are gone by the stored counts, or None without those."""
+        packed = self._get(_COUNTS)
+        if packed is None or not self._survey.gaps:
+            return None
+        objects, _, _, tombstones = _PACKED.unpack(packed)
+        found = Counter(key[:1] for kind in _ONE_PER_OBJECT for key, _ in self._of_kind(kind))
+        return objects - found[HEADER] - found[PACKED], tombstones - found[BURIED]
+
+    def _narrowed_gaps(self) -> list[tuple[bytes, bytes]]:
+        """Return the lost key ranges, without the other kinds if the objects that are gone account for all rows."""
+        survey = self._survey
+        if (
+            self._uncounted is None
+            or survey.damaged
+            or sum(self._uncounted) != survey.pages.tree.entries - survey.count
+        ):
+            return survey.gaps
+        parts = [(max(low, kind), min(high, end_of(kind))) for low, high in survey.gaps for kind in _ONE_PER_OBJECT]
+        return [(low, high) for low, high in parts if low < high]
+
+    def _is_lost(self, start: bytes, stop: bytes) -> bool:
+        return any(start < high and low < stop for low, high in self._gaps)
+
+    def _lost_ids(self, *kinds: bytes) -> list[IdRange]:
+        """Return the ranges of ids that may have had rows of these kinds in a gap."""
+        return [
+            (_id_in(max(low, kind)), _id_in(min(high, kind + _BEYOND_KEYS)))
+            for kind in kinds
+            for low, high in self._gaps
+            if kind < high and low < end_of(kind)
+        ]
+
+    def _names(self, kind: bytes, first: int, last: int) -> set[bytes]:
+        """Return the packed ids in a range that have rows of a kind."""
+        return {key[1:ID_END] for key, _ in self._scan(key_of(kind, first), end_of(key_of(kind, last)))}
+
+    def _scan(self, start: bytes, stop: bytes) -> Iterator[Row]:
+        corrections = [row for row in self._corrected if start <= row[0] < stop]
+        return patched(self._survey.scan(start, stop), 0, corrections)
+
+    def _of_kind(self, kind: bytes) -> Iterator[Row]:
+        return self._scan(*_rows_of(kind))
+
+    def _get(self, key: bytes) -> bytes | None:
+        return dict(self._scan(key, key + b"\0")).get(key)
+
+    def _has(self, key: bytes) -> bool:
+        return self._get(key) is not None
+
+
+def _rows_of(prefix: bytes) -> tuple[bytes, bytes]:
+    return prefix, end_of(prefix)
+
+
+def _id_in(key: bytes) -> int:
+    return int.from_bytes(key[1:ID_END].ljust(_ID_BYTES, b"\0"), "big")
 
 
 def _can_be_lost(key: bytes) -> bool:
     return key[:1] in _DISPENSABLE or (key[:1] in _OF_OBJECTS and len(key) >= ID_END)
-
-
-def _has(transaction: "lmdb.Transaction[bytes]", key: bytes) -> bool:
-    return any(sound_rows(transaction.cursor(), key, key + b"\0"))
 
 
 def _is_tombstone(key: bytes, value: bytes) -> bool:
@@ -103,27 +272,4 @@ def _is_tombstone(key: bytes, value: bytes) -> bool:
 def _objects_of(keys: Iterable[bytes], owners: dict[bytes, bytes]) -> set[bytes]:
     """Return the packed ids of the objects that have these keys.  ``owners`` maps areas to packed ids."""
     names = {key[1:ID_END] if key[:1] in _OF_OBJECTS else owners.get(key[:AREA_BYTES], b"") for key in keys}
-    return {name for name in names if len(name) == ID_END - 1}
-
-
-class RowScan:
-    """A background scan that reads every row, so that damage is found in objects that nobody uses."""
-
-    def __init__(self, rows: Rows) -> None:
-        self._rows = rows
-        self._next: bytes | None = None
-        """The first key that the running scan has not read, or None between scans."""
-        self._began = -math.inf
-
-    def step(self, limits: Limits, now: float) -> None:
-        """Read a few rows if a scan is due.  Call this about once a second.  Raises RowDamaged."""
-        if self._next is None:
-            if now < self._began + _FULL_SCAN_EVERY * limits.bury_after_s:
-                return
-            self._began = now
-        start, self._next, size = self._next or b"", None, 0
-        for key, value in self._rows.scan(start):
-            if size >= _SLICE_BYTES:
-                self._next = key
-                return
-            size += len(key) + len(value)
+    return {name for name in names if len(name) == _ID_BYTES}

@@ -7,7 +7,8 @@ over the old one.
 Until that rename, only the old database counts, and the subdirectory may be removed at any time.  The write-ahead log
 matches both databases, because the row with the last applied record is copied like any other.
 
-A rewrite also converts a database to the format with checksums.
+A rewrite also converts a database to the format with checksums.  A damaged database is replaced in the same way, but
+while it is closed, and in one go.
 """
 
 import contextlib
@@ -15,13 +16,14 @@ import os
 import shutil
 import stat
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
 from qunfs.base.paths import sync_directory
 from qunfs.protocol.model.errors import QunfsError, StorageError
 from qunfs.server._checksums import CHECKSUM_BYTES
+from qunfs.server._pages import Row
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows
 
@@ -35,6 +37,9 @@ _LEFT_FREE: Final = RESERVE_BYTES
 """Disk space that a rewrite leaves free for other uses."""
 _PER_ROW_BYTES: Final = 16
 _IF_DAMAGED: Final = "check the disk, and rebuild this server with --from-nothing"
+_NOT_IN_PLACE: Final = "is a link, or was moved; link the whole directory instead"
+_BATCH_BYTES: Final = 4 << 20
+"""Bytes that one transaction appends to the replacement of a closed database."""
 _DATA, _LOCK = "data.mdb", "lock.mdb"
 
 
@@ -82,6 +87,66 @@ def _free_bytes_needed(table: LmdbRows, checksums: bool) -> int:
     return table.live_bytes() + added + RESERVE_BYTES + _LEFT_FREE
 
 
+def _require_free(directory: Path, needed: int) -> None:
+    free = shutil.disk_usage(directory).free
+    if free < needed:
+        missing_mb = -(-(needed - free) // 10**6)
+        raise RewriteAborted(f"no space for a second copy in {directory}; free {missing_mb} MB or more there")
+
+
+def _make_way(directory: Path, needed: int) -> None:
+    """Require that a new database of ``needed`` bytes can be created."""
+    remove_leftovers(directory)
+    if os.path.lexists(directory / FOLDER):  # Leftover rows there would be mistaken for copied rows.
+        raise RewriteAborted(f"{directory / FOLDER} is in the way; remove it")
+    _require_free(directory, needed)
+
+
+def _copy_permissions(directory: Path) -> None:
+    for name in (_DATA, _LOCK):
+        with contextlib.suppress(PermissionError, FileNotFoundError):
+            old = (directory / name).stat()
+            (directory / FOLDER / name).chmod(stat.S_IMODE(old.st_mode))
+            # This matters when root runs another user's replica.
+            os.chown(directory / FOLDER / name, old.st_uid, old.st_gid)
+
+
+def replace_database(directory: Path, rows: Iterable[Row], checksums: bool, size: int) -> None:
+    """Replace a closed database by one with these rows, which are in key order and took ``size`` bytes in it.
+
+    Raises StorageError, and then leaves it as it was.
+    """
+    try:
+        if (directory / _DATA).is_symlink():
+            raise RewriteAborted(f"{directory / _DATA} {_NOT_IN_PLACE}")
+        _make_way(directory, size + RESERVE_BYTES)
+        with contextlib.closing(_NewDatabase(directory / FOLDER, "sync", checksums=checksums)) as new:
+            for batch in _batches(rows):
+                new.append(batch)
+        _copy_permissions(directory)
+        (directory / FOLDER / _DATA).replace(directory / _DATA)
+        sync_directory(directory)
+    except (RewriteAborted, OSError) as error:
+        raise StorageError(
+            f"cannot repair the database in {directory}: {error}; then start the server again"
+        ) from error
+    finally:
+        remove_leftovers(directory)
+
+
+def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
+    batch: list[Row] = []
+    size = 0
+    for row in rows:
+        batch.append(row)
+        size += len(row[0]) + len(row[1]) + _PER_ROW_BYTES
+        if size >= _BATCH_BYTES:
+            yield batch
+            batch = []
+            size = 0
+    yield batch
+
+
 class DatabaseRewrite:
     """One compaction of a database by copying it.  The write-ahead log must have no unapplied records at the start.
 
@@ -102,11 +167,7 @@ class DatabaseRewrite:
         self._copied = 0
         with self._abort_on_error():
             self._require_in_place()
-            remove_leftovers(self._directory)
-            # Leftover rows in that directory would be mistaken for copied rows.
-            if os.path.lexists(self._directory / FOLDER):
-                raise RewriteAborted(f"{self._directory / FOLDER} is in the way; remove it")
-            self._require_free(_free_bytes_needed(self._old, checksums))
+            _make_way(self._directory, _free_bytes_needed(self._old, checksums))
             checksums = checksums or self._old.has_checksums
             self._new = _NewDatabase(self._directory / FOLDER, self._old.durability, checksums=checksums)
         self._old.on_apply = self._mark_changed
@@ -120,7 +181,7 @@ class DatabaseRewrite:
         new = self._new
         assert new is not None
         with self._abort_on_error():
-            self._require_free(_LEFT_FREE)
+            _require_free(self._directory, _LEFT_FREE)
             self._copy_changed(new)
             self._copy_next(new)
             # Flush after each slice, or the last one would have to wait for all the data.
@@ -164,16 +225,7 @@ class DatabaseRewrite:
     def _copy_next(self, new: _NewDatabase) -> None:
         if self._next is None:
             return
-        rows: list[tuple[bytes, bytes]] = []
-        size, start, self._next = 0, self._next, None
-        for row in self._old.scan(start):
-            if row[0] < (rows[-1][0] + b"\0" if rows else start):  # Without checksums, nothing else notices this.
-                raise RewriteAborted(f"the rows in {self._directory} are out of order; {_IF_DAMAGED}")
-            if len(rows) >= self._slice_rows or size >= SLICE_BYTES:
-                self._next = row[0]
-                break
-            rows.append(row)
-            size += len(row[0]) + len(row[1])
+        rows, self._next = self._old.read_slice(self._next, self._slice_rows, SLICE_BYTES)
         if rows:
             new.append(rows)
         self._copied += len(rows)
@@ -186,12 +238,7 @@ class DatabaseRewrite:
             raise RewriteAborted(f"the disk of {self._directory} has filled up; free space there")
         new.sync()
         self._require_in_place()
-        for name in (_DATA, _LOCK):
-            with contextlib.suppress(PermissionError, FileNotFoundError):
-                old = (self._directory / name).stat()
-                (new.directory / name).chmod(stat.S_IMODE(old.st_mode))
-                # This matters when root runs another user's replica.
-                os.chown(new.directory / name, old.st_uid, old.st_gid)
+        _copy_permissions(self._directory)
 
     def _replace_old(self, new: _NewDatabase) -> None:
         """Rename the new database over the old one and switch to it.
@@ -212,13 +259,7 @@ class DatabaseRewrite:
 
     def _require_in_place(self) -> None:
         if not self._old.is_at(self._directory / _DATA):
-            raise RewriteAborted(f"{self._directory / _DATA} is a link, or was moved; link the whole directory instead")
-
-    def _require_free(self, needed: int) -> None:
-        free = shutil.disk_usage(self._directory).free
-        if free < needed:
-            missing_mb = -(-(needed - free) // 10**6)
-            raise RewriteAborted(f"no space for a second copy in {self._directory}; free {missing_mb} MB or more there")
+            raise RewriteAborted(f"{self._directory / _DATA} {_NOT_IN_PLACE}")
 
     @contextlib.contextmanager
     def _abort_on_error(self) -> Iterator[None]:

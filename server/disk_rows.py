@@ -47,7 +47,7 @@ class DiskRows:
     Every disk error raises StorageError, and the first one makes the object unusable.  Damage that a crash cannot
     explain raises StorageError on opening.  With ``accept_loss``, the log is instead cut off at the damage.
 
-    ``checksums`` chooses the format of a new database.  ``prepare`` gets the database before anything is read from it.
+    ``checksums`` chooses the format of a new database.  LMDB trusts an existing one: see :mod:`database_checks`.
     """
 
     def __init__(
@@ -59,7 +59,6 @@ class DiskRows:
         journal_bytes: int = JOURNAL_BYTES,
         map_bytes_min: int = MAP_BYTES_MIN,
         checksums: bool = False,
-        prepare: Callable[[LmdbRows], None] | None = None,
     ) -> None:
         self._path = directory / "journal"
         self._durability = durability
@@ -81,8 +80,6 @@ class DiskRows:
         self.applied = 0
         """Number of calls to :meth:`apply`, which is when rows consume disk space."""
         try:
-            if prepare is not None:
-                prepare(self._table)
             self._journal = self._recover(accept_loss)
         except OSError as error:
             raise self._table.fail(error) from error

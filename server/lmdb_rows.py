@@ -20,8 +20,8 @@ from qunfs.base.system_errors import process_remedy
 from qunfs.protocol.model.errors import DataLost, StorageError
 from qunfs.server import _checksums
 from qunfs.server._checksums import RowDamaged
-from qunfs.server._damaged_rows import find_damage
 from qunfs.server._extents import allocated_prefix, disable_copy_on_write
+from qunfs.server._pages import Pages, Row
 
 Durability = Literal["sync", "async"]
 
@@ -120,45 +120,48 @@ class LmdbRows:
     def scan(self, start: bytes, stop: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
         try:
             with (self._transaction or self._begin()).cursor() as cursor:
-                if self.has_checksums:
-                    yield from _checksums.scan(cursor, start, stop)
-                elif cursor.set_range(start) if start else cursor.first():
-                    for key, value in cursor.iternext():
-                        if stop is not None and key >= stop:
-                            return
-                        yield key, value
+                yield from _checksums.scan(cursor, start, stop, self.has_checksums)
         except (lmdb.Error, RowDamaged) as error:
             raise self.fail(error) from error
 
-    def remove_damage(self, can_repair: bool) -> int:
-        """Verify all rows of a replica's database, replace the damaged ones, and return their number.
+    def read_slice(self, start: bytes, rows_max: int, bytes_max: int) -> tuple[list[Row], bytes | None]:
+        """Return a few rows from ``start`` on, and the next key if there is one.
 
-        See :func:`find_damage`.  Raises DataLost if the replica cannot do without one of them.
+        Unlike :meth:`scan`, this checks each page, and so cannot crash at a bad one.  Raises RowDamaged.
         """
+        self.check()
+        rows: list[Row] = []
+        size = 0
         try:
-            damage = find_damage(self._transaction or self._begin(), can_repair)
-        except lmdb.Error as error:
+            for row in Pages(self._file, self.has_checksums).scan(start):
+                if len(rows) >= rows_max or size >= bytes_max:
+                    return rows, row[0]
+                rows.append(row)
+                size += len(row[0]) + len(row[1])
+        except (OSError, RowDamaged) as error:
             raise self.fail(error) from error
-        if damage.is_fatal:
-            raise self.fail(DataLost("a row that belongs to no object has a wrong checksum"))
-        if damage.rows:
-            self._write(sorted(damage.changes.items()), damage.rows)
-        return damage.rows
+        return rows, None
+
+    def check_header(self) -> None:
+        """Raise RowDamaged if the file's header or its list of free pages is damaged."""
+        self.check()
+        try:
+            is_sound = Pages(self._file, self.has_checksums).check_header()
+        except (OSError, RowDamaged) as error:
+            raise self.fail(error) from error
+        if not is_sound:
+            raise self.fail(RowDamaged("its header does not fit its pages"))
 
     def apply(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Write rows in one transaction, deleting those whose value is None.  Rows in key order are written fastest."""
         if self.on_apply is not None:
             self.on_apply(rows)
-        self._write(rows, 0)
-
-    def _write(self, rows: Sequence[tuple[bytes, bytes | None]], damaged: int) -> None:
-        """Delete the ``damaged`` rows that have wrong checksums, if any, and apply ``rows``, in one transaction."""
         try:
             changed = [(key, value) for key, value in rows if value is not None]
             removed = [key for key, value in rows if value is None] if len(changed) < len(rows) else []
             if self.has_checksums:
                 changed = _checksums.with_checksums(changed)
-            cost = self._cost(len(rows) + damaged, sum([len(value) for _, value in changed]))
+            cost = self._cost(len(rows), sum([len(value) for _, value in changed]))
             # Hold back no space with a writable map, because LMDB truncates the file to the map's size.
             kept = 0 if self._maps else _HELD_BACK_BYTES
             while True:
@@ -166,8 +169,6 @@ class LmdbRows:
                 self.check()
                 self._make_room(cost, kept)
                 try:
-                    if damaged:
-                        self._delete_damaged(damaged)
                     self._change(changed, removed)
                     return
                 except lmdb.MapFullError:
@@ -176,15 +177,6 @@ class LmdbRows:
                     kept = 0
         except (lmdb.Error, OSError, MemoryError, RowDamaged) as error:
             raise self.fail(error) from error
-
-    def _delete_damaged(self, count: int) -> None:
-        """Delete the rows with wrong checksums by position, since a search may not find a damaged key."""
-        with self._begin().cursor() as cursor:
-            cursor.first()
-            for _ in range(count):
-                while _checksums.is_sound(*cursor.item()):
-                    cursor.next()
-                cursor.delete()
 
     def _change(self, changed: list[tuple[bytes, bytes]], removed: list[bytes]) -> None:
         transaction = self._transaction or self._begin()
@@ -336,9 +328,7 @@ class LmdbRows:
                 remedy = process_remedy(error) or "free space or repair the disk"
                 self.failure = f"cannot keep data in {self.directory} ({error}): {remedy}, then start the server again"
             self._release()
-        if isinstance(error, RowDamaged):
-            return RowDamaged(self.failure)
-        return DataLost(self.failure) if is_damaged else StorageError(self.failure)
+        return RowDamaged(self.failure) if is_damaged else StorageError(self.failure)
 
     def _end_transaction(self) -> None:
         self._cursor = None

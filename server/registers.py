@@ -37,6 +37,7 @@ from qunfs.registers.records import NEVER_WRITTEN, Verifier, variant_of
 from qunfs.registers.server import RegisterServer
 from qunfs.registers.table import Table
 from qunfs.registers.value_selection import record_to_copy
+from qunfs.server.database_checks import repair_structure
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
 
@@ -270,6 +271,7 @@ class RegisterService:
         return OK
 
     def _open(self, accept_loss: bool = False) -> None:
+        repair_structure(self._directory)
         self._rows = DiskRows(self._directory, self._durability, accept_loss)
         self._server = self._serve(Table(self._rows))
         if self._rows.has_lost:

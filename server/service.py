@@ -43,9 +43,9 @@ from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.registers.messages import PAGE, is_about_registers
 from qunfs.server import past_data
 from qunfs.server._checksums import RowDamaged
-from qunfs.server._damaged_rows import RowScan
 from qunfs.server.checkpoints import CheckpointScheduler
 from qunfs.server.compaction import CompactionScheduler
+from qunfs.server.database_checks import PageScan
 from qunfs.server.fair_scheduler import FairScheduler
 from qunfs.server.lmdb_rows import Durability
 from qunfs.server.peer_links import PeerLinks
@@ -116,7 +116,7 @@ class Service:
         self.on_reload: Callable[[Cluster], None] | None = None
         self.sweep = VersionPruner(store, cluster.limits)
         self._checkpoints = CheckpointScheduler(store)
-        self._row_scan = RowScan(store.disk)
+        self._page_scan = PageScan(store.disk.table, store.was_checked)
         self._turns = FairScheduler(self)
         self._reactor = Reactor(self._turns, cluster.server_tls(server), cluster.peers)
         self._rights: dict[int, Rights] = {}
@@ -240,7 +240,7 @@ class Service:
                 if now >= self._catch_up.due or self._replica.lacks_data:
                     self._catch_up.step(now, time.time_ns(), bool(self._replica.lacks_data))
                     self._reactor.flush()
-                wait_s = min(wait_s, self._step_sweep())
+                wait_s = min(wait_s, self._step_sweep(), self._page_scan.step(self._replica.limits))
                 if self.compaction.is_wanted:
                     self.compaction.work()
                     wait_s = min(wait_s, self.compaction.wait_s())
@@ -269,8 +269,6 @@ class Service:
         self.registers.flush_last_record(time.monotonic())
         self._check_free_space()
         self.compaction.look(time.time(), self._cluster.times.rest_after_s)
-        if self._store.disk.table.has_checksums:
-            self._row_scan.step(self._replica.limits, time.monotonic())
         self._mark_time()
         self._answer(self._replica.sweep(time.monotonic(), time.time_ns()))
         self._others.keep_up()
@@ -647,7 +645,7 @@ class Service:
             "batches": self._batches,
             "frames": self._frames,
             "fsyncs": self._store.fsyncs + self.registers.fsyncs(),
-            "damaged_objects": len(self._store.damaged),
+            "damaged_objects": len(self._store.damaged) + len(self._store.lost_ranges()),
             **({} if self._store.is_in(self._store.location) else {"files_deleted": True}),
             "accepted_loss": self._store.note(ACCEPTED_LOSS) != b"",
             **self._pending_loss(),
@@ -715,7 +713,7 @@ def run(
             kept = set_aside(cluster.data_directory(server))
             log.error("%s; server %d fetches it from the others, and the old data is kept in %s", why, server, kept)
         except RowDamaged:
-            log.error("a row has a wrong checksum: server %d verifies its database and starts again", server)
+            log.error("server %d has met a damaged row or page, so it checks its database and starts again", server)
             carried.verifies = True
         except DataLost as lost:
             raise type(lost)(f"{lost}; to rebuild, run: {_rebuild_command(cluster, server)}") from lost

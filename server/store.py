@@ -15,12 +15,10 @@ locks the directory finishes the move before anything else.  Earlier releases us
 
 import contextlib
 import fcntl
-import logging
 import os
 import shutil
 import time
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -32,11 +30,10 @@ from qunfs.protocol.replica.startup import HAS_PAST, Outdated, is_unused
 from qunfs.protocol.store.object_cache import Genesis
 from qunfs.protocol.store.versions import VersionStore
 from qunfs.server._extents import disable_copy_on_write
+from qunfs.server.database_checks import can_be_checked_later, repair_objects
 from qunfs.server.database_rewrite import FOLDER, remove_leftovers
 from qunfs.server.disk_rows import REBUILD_OR_ACCEPT, DiskRows
-from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability, LmdbRows
-
-log = logging.getLogger("qunfs.server")
+from qunfs.server.lmdb_rows import RESERVE_BYTES, Durability
 
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
 ACCEPTED_LOSS: Final = b"accepted loss"
@@ -59,8 +56,6 @@ _DATA: Final = (
     FOLDER,
 )
 """The entries that are set aside.  The disk may hold others, such as ``lost+found`` or the server's blocks."""
-_VERIFIED_BYTES_MAX: Final = 16 << 20
-"""Size up to which a database is verified whenever it is opened, since that takes only a moment."""
 _RECOVERED_BYTES: Final = RESERVE_BYTES * 3 // 4
 """Free space needed before a full disk stops counting as full."""
 _FREE_BYTES_MIN: Final = {
@@ -81,6 +76,8 @@ class ReplicaStore(VersionStore):
         """Duration of the longest checkpoint since the store was opened."""
         self.directory = directory
         """Path of the data directory when it was opened.  It may have been moved since."""
+        self.was_checked = False
+        """True if every page of the database was read before it was opened."""
         self._disk = rows
         self._lock = lock
         self._room = Room.ENOUGH
@@ -191,8 +188,9 @@ def open_store(
     ``accept_loss`` is set, raises NewestLost if the log is damaged, or if a machine crash during an ``async`` run may
     have lost acknowledged updates.
 
-    ``checksums`` chooses the format of a new database.  ``verify`` is needed after RowDamaged, and has the damaged rows
-    found and replaced.  ``can_repair`` means that peers can supply damaged objects.
+    ``checksums`` chooses the format of a new database.  An existing one is checked whole first, unless it is large and
+    was closed cleanly.  ``verify`` has it checked even then, after RowDamaged.  ``can_repair`` means that peers can
+    supply damaged objects.
     """
     lock = _lock(directory)
     rows: DiskRows | None = None
@@ -208,9 +206,18 @@ def open_store(
                 raise
             has_lost = True
         remove_leftovers(directory)
-        prepare = partial(_remove_damage, verify, can_repair)
-        rows = DiskRows(directory, durability, accept_loss, checksums=checksums, prepare=prepare)
+        is_checked = verify or not (directory / "clean").exists() or not can_be_checked_later(directory)
+        if not is_checked:
+            # A bad page may crash the process from here on, and then the next start must check.  All data is flushed.
+            _write_mark(directory, "sync", boot)
+        elif not repair_objects(directory, can_repair, genesis) and verify:
+            raise StorageError(
+                f"a page in {directory} was read wrongly once, and rightly now: check the machine's memory and disk, "
+                "then start the server again"
+            )
+        rows = DiskRows(directory, durability, accept_loss, checksums=checksums)
         store = ReplicaStore(directory, rows, lock, genesis)
+        store.was_checked = is_checked
         if has_lost or rows.has_lost:
             store.set_note(ACCEPTED_LOSS, b"1")
             store.commit()
@@ -222,17 +229,6 @@ def open_store(
         os.close(lock)
         raise
     return store
-
-
-def _remove_damage(verify: bool, can_repair: bool, table: LmdbRows) -> None:
-    is_due = table.has_checksums and (verify or table.live_bytes() <= _VERIFIED_BYTES_MAX)
-    if is_due and (count := table.remove_damage(can_repair)):
-        log.error("%d row(s) in %s had wrong checksums: check the disk", count, table.directory)
-    elif verify:
-        raise StorageError(
-            f"a row in {table.directory} was read wrongly once, and rightly now: check the machine's memory and disk, "
-            "then start the server again"
-        )
 
 
 def set_aside(directory: Path) -> Path:

@@ -122,14 +122,15 @@ def _read(cluster: Cluster, server: int) -> _Store | None:
         return None
     stores._refuse_loss(directory, stores._boot(stores.BOOT_ID))
     with open_read_only(directory) as rows:
-        bad_rows = rows.skip_damage() if file.st_blocks * 512 <= _VERIFIED_BYTES_MAX else 0
+        is_damaged = file.st_blocks * 512 <= _VERIFIED_BYTES_MAX and rows.skip_damage()
         store = VersionStore(rows, genesis_rows(made.uid, made.gid, made.mode, made.time_ns))
-        if startup.is_unused(store):
+        if startup.is_unused(store) and not rows.lacks_rows:
             return None
         origin = origin_of(store, cluster.n)
         is_own = origin.owner in (None, server) and not (directory / stores._MOVING).exists()
         is_replaced = cluster.servers[server].replacement not in (b"", store.note(stores._REPLACEMENT))
-        if rows.log_damage or is_replaced or not is_own:
+        if rows.log_damage or rows.lacks_rows or is_replaced or not is_own:
             raise DataLost(f"server {server} cannot use {directory}")
         empty_in, _ = startup._read_since_empty(store) or origin.start
-        return _Store(origin, origin.is_repairing or bool(bad_rows or store.damaged_objects()), empty_in)
+        is_damaged |= bool(store.damaged_objects() or store.lost_ranges())
+        return _Store(origin, origin.is_repairing or is_damaged, empty_in)

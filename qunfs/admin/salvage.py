@@ -10,7 +10,6 @@ import signal
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
-from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -119,12 +118,9 @@ def salvage(
                 if _is_retired(cluster, directory):
                     report.append(f"{directory} is not used: {_RETIRED}")
                     continue
-                read = partial(
-                    _read, directory, genesis, cluster.n, versions, registers, len(origins), place is not None, show
+                origin, fault = _read(
+                    directory, genesis, cluster.n, versions, registers, len(origins), place is not None, show
                 )
-                origin, fault = read(skips_damage=True)
-                if origin is None:  # One destroyed page ends the search for damaged rows, but others may be readable.
-                    origin, fault = read(skips_damage=False)
                 if origin is None:
                     report.append(f"{directory} is not used: {fault}")
                     continue
@@ -243,13 +239,12 @@ def _read(
     disk: int,
     has_place: bool,
     show: Callable[[str], None],
-    skips_damage: bool,
 ) -> tuple[Origin | None, str]:
     """Record a directory's versions.  Return its origin, or None if it is unusable, and what is wrong with it."""
     origin, fault, count = None, "", 0
     registers.forget(disk)
     receiver, sender = multiprocessing.Pipe(duplex=False)
-    arguments = receiver, sender, directory, genesis, n, skips_damage
+    arguments = receiver, sender, directory, genesis, n
     child = multiprocessing.get_context("fork").Process(target=_send, args=arguments)
     child.start()
     try:
@@ -278,9 +273,7 @@ def _read(
     return origin, fault
 
 
-def _send(
-    receiver: Connection, sender: Connection, directory: Path, genesis: Genesis, n: int, skips_damage: bool
-) -> None:
+def _send(receiver: Connection, sender: Connection, directory: Path, genesis: Genesis, n: int) -> None:
     """Send a directory's origin, pieces, registers and faults, and then None.  This runs in the child process."""
     receiver.close()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGPIPE, signal.SIGALRM):
@@ -298,14 +291,15 @@ def _send(
         send("")
         left = _EXPANSION_MAX * ((directory / "data.mdb").stat().st_blocks * 512 + JOURNAL_BYTES)
         with open_read_only(directory) as rows:
-            if skips_damage:
-                rows.skip_damage(lambda: send(""))
+            rows.skip_damage(lambda: send(""))
             store = VersionStore(rows, genesis, cached_versions=_CACHED_VERSIONS)
             send(origin_of(store, n))
             try:
                 stores._refuse_loss(directory, stores._boot(stores.BOOT_ID))
             except DataLost:
                 send("it may lack the last updates before its machine went down")
+            if rows.lacks_rows or store.lost_ranges():
+                send("some objects are damaged")
             if rows.log_damage:
                 send(f"its log is damaged ({rows.log_damage})")
             for piece in pieces_of(store, lambda: send("some objects are damaged")):

@@ -6,8 +6,8 @@ from random import Random
 import lmdb
 import pytest
 
-from qunfs.protocol.model.errors import DataLost
 from qunfs.server._checksums import RowDamaged, corrected, is_sound, with_checksums
+from qunfs.server.database_checks import repair_objects
 from qunfs.server.lmdb_rows import LmdbRows
 from tests.support.flipped_bits import flip
 
@@ -69,8 +69,8 @@ def test_a_damaged_key_hides_no_row(table, read, bit):
     assert ROWS[100] in noticed
 
 
-@pytest.mark.parametrize("read", [lambda t: list(t.scan(b"")), lambda t: t.remove_damage(can_repair=True)])
-def test_sound_rows_in_the_wrong_order_are_lost_data(table, read):
+@pytest.mark.parametrize("read", [lambda t: list(t.scan(b"")), lambda t: t.read_slice(b"", 1000, 1 << 20)])
+def test_sound_rows_in_the_wrong_order_are_damage(table, read):
     one, other = (b"".join(row) for row in with_checksums(ROWS[10:12]))
     with (table.directory / "data.mdb").open("r+b") as file:
         data = file.read(1 << 16)
@@ -78,14 +78,13 @@ def test_sound_rows_in_the_wrong_order_are_lost_data(table, read):
         file.write(other)
         file.seek(data.index(other))
         file.write(one)
-    with pytest.raises(DataLost) as raised:
+    with pytest.raises(RowDamaged):
         read(table)
-    assert raised.type is DataLost  # After RowDamaged, the server would start again and again.
 
 
 @pytest.mark.parametrize("shift", [-1, 1])
 @pytest.mark.parametrize("use", [lambda table, key: table.get(key), lambda table, key: table.apply([(key, b"new")])])
-def test_a_damaged_key_above_the_rows_is_lost_data(table, use, shift):
+def test_a_damaged_key_above_the_rows_is_noticed(table, use, shift):
     """LMDB copies the first key of each page to the page above, where it has no checksum."""
     with (table.directory / "data.mdb").open("r+b") as file:
         data = file.read(1 << 16)
@@ -93,9 +92,8 @@ def test_a_damaged_key_above_the_rows_is_lost_data(table, use, shift):
         first = next(at for at, (key, _) in enumerate(ROWS) if at > 3 and key in data[branch : branch + PAGESIZE])
         file.seek(data.index(ROWS[first][0], branch))
         file.write(ROWS[first + 3 * shift][0])
-    with pytest.raises(DataLost) as raised:
+    with pytest.raises(RowDamaged):
         use(table, ROWS[first + 2 * shift][0] + b"!")
-    assert raised.type is DataLost
 
 
 @pytest.mark.parametrize("checksums", [False, True])
@@ -122,6 +120,8 @@ def test_a_damaged_key_misleads_no_write(table, bit):
             expected |= change
         except RowDamaged:
             table = reopened(table)
-    assert table.remove_damage(can_repair=False) == 1
+    table.close()
+    assert repair_objects(table.directory, can_repair=False)
+    table = reopened(table)
     assert dict(table.scan(b"key", b"m")) == {key: value for key, value in expected.items() if value is not None}
     table.close()

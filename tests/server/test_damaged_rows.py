@@ -3,6 +3,7 @@
 import signal
 from contextlib import closing, contextmanager, suppress
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -13,8 +14,9 @@ from qunfs.protocol.replica.startup import _CORRECTED
 from qunfs.protocol.store.interface import MemoryRows
 from qunfs.protocol.store.layout import BURIED, HEADER, PACKED, STATE, key_of
 from qunfs.protocol.store.versions import VersionStore
-from qunfs.server import _damaged_rows
+from qunfs.server import database_checks
 from qunfs.server._checksums import RowDamaged
+from qunfs.server.database_checks import PageScan, repair_objects
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.read_only import open_read_only
 from qunfs.server.store import open_store
@@ -49,8 +51,9 @@ class Data:
     @contextmanager
     def opened(self, can_repair=None):
         """Yield the store, verified first unless ``can_repair`` is None."""
-        prepare = None if can_repair is None else lambda table: table.remove_damage(can_repair)
-        with closing(DiskRows(self.directory, "async", prepare=prepare)) as rows:
+        if can_repair is not None:
+            repair_objects(self.directory, can_repair)
+        with closing(DiskRows(self.directory, "async")) as rows:
             yield VersionStore(rows, GENESIS)
 
     def check(self, store):
@@ -147,28 +150,30 @@ def test_a_row_that_was_written_again_is_not_replaced_by_its_hidden_predecessor(
 def test_damage_is_removed_once_and_its_marks_stay(data):
     replace_rows(data.directory, [(key_of(HEADER, LOGGED), b"short"), (key_of(PACKED, RESTING), b"")])
     replace_rows(data.directory, [(key_of(BURIED, obj), b"") for obj in range(100, 2000)])
-    for removed in (1902, 0):
-        with closing(DiskRows(data.directory, "async")) as rows:
-            assert rows.table.remove_damage(can_repair=True) == removed
-            store = VersionStore(rows, GENESIS)
+    for is_damaged in (True, False):
+        assert repair_objects(data.directory, can_repair=True) == is_damaged
+        with data.opened() as store:
             assert (data.check(store), store.census()["tombstones"]) == ({LOGGED, RESTING}, 1901)
 
 
 def test_the_scan_reads_every_row_once_a_day(data, monkeypatch):
-    monkeypatch.setattr(_damaged_rows, "_SLICE_BYTES", 1000)
+    monkeypatch.setattr(database_checks, "SLICE_BYTES", 1000)
     with data.opened():
         pass
     last = stored_rows(data.directory)[-1]
     with closing(DiskRows(data.directory, "async")) as rows:
-        scan = _damaged_rows.RowScan(rows)
-        for now in range(100):
-            scan.step(DEFAULT_LIMITS, now)
+        clock = SimpleNamespace(now=0)
+        scan = PageScan(rows.table, is_checked=True, clock=lambda: clock.now)
+
+        def run(start, stop):
+            for clock.now in range(start, stop):
+                scan.step(DEFAULT_LIMITS)
+
+        run(0, 100)
         flip(data.directory, last, 0)
-        for now in range(86_300, 86_401):
-            scan.step(DEFAULT_LIMITS, now)
-        with pytest.raises(RowDamaged):  # noqa: PT012 - A scan has several steps.
-            for now in range(86_401, 86_500):
-                scan.step(DEFAULT_LIMITS, now)
+        run(86_300, 86_401)
+        with pytest.raises(RowDamaged):
+            run(86_401, 86_500)
 
 
 def test_a_salvage_corrects_a_flipped_bit_and_changes_nothing(data):
@@ -179,7 +184,7 @@ def test_a_salvage_corrects_a_flipped_bit_and_changes_nothing(data):
         with open_read_only(data.directory) as rows:
             with pytest.raises(DataLost):
                 list(rows.scan(b""))
-            assert rows.skip_damage() == 1
+            assert rows.skip_damage()
             assert not data.check(VersionStore(rows, GENESIS)), (row, bit)
         assert stored_rows(data.directory) == before
 

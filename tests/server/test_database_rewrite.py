@@ -15,6 +15,7 @@ import pytest
 
 from qunfs.protocol.model.errors import StorageError
 from qunfs.server import database_rewrite
+from qunfs.server._checksums import RowDamaged
 from qunfs.server.database_rewrite import FOLDER, DatabaseRewrite, RewriteAborted
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.lmdb_rows import RESERVE_BYTES, LmdbRows
@@ -175,15 +176,15 @@ def test_who_could_read_the_old_file_can_read_the_new_one(tmp_path):
 
 @pytest.mark.parametrize("damaged", [30, 31, 32, 39])
 def test_a_key_that_is_out_of_order_ends_a_conversion(tmp_path, damaged):
-    """It makes the copy skip rows, or leads it back to the first."""
+    """It would make the copy skip rows, or lead it back to the first.  The server repairs its database instead."""
     with closing(DiskRows(tmp_path, "async")) as rows:
         rows.apply([(b"%08d" % number, b"value") for number in range(10, 40)])
     flip(tmp_path, (b"%08d" % damaged, b"value"), 53)
     with closing(DiskRows(tmp_path, "async")) as rows:
         rewrite = DatabaseRewrite(rows, slice_rows=1, checksums=True)
-        with pytest.raises(RewriteAborted):
+        with pytest.raises(RowDamaged):
             any(rewrite.step() for _ in range(200))
-        assert rows.get(b"00000010") == b"value"
+    assert not (tmp_path / FOLDER).exists()
 
 
 def test_a_start_removes_leftovers(tmp_path):

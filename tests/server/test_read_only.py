@@ -65,8 +65,8 @@ def test_a_server_and_a_reader_exclude_each_other(data: Path) -> None:
 @pytest.mark.parametrize("size", [100, 8192])
 def test_a_truncated_database_is_an_error(data: Path, size: int) -> None:
     os.truncate(data / "data.mdb", size)
-    with pytest.raises(DataLost), open_read_only(data):
-        pass
+    with pytest.raises(DataLost), open_read_only(data) as rows:
+        store_on(rows)
 
 
 def test_a_missing_directory_is_not_created(tmp_path: Path) -> None:

@@ -16,7 +16,8 @@ from qunfs.protocol.replica.incarnation_numbering import UNKNOWN, Life
 from qunfs.protocol.replica.incarnation_tracking import _name, _read
 from qunfs.protocol.replica.startup import Stage
 from qunfs.protocol.store.interface import MemoryRows
-from qunfs.protocol.store.versions import _NOTE, VersionStore
+from qunfs.protocol.store.layout import _NOTE
+from qunfs.protocol.store.versions import VersionStore
 from tests.simulation.disks import DisksWorld, Forgetful
 from tests.simulation.oracles import Violation
 from tests.simulation.salvage import check_salvage

@@ -580,7 +580,8 @@ TOMBSTONE: Final = b"\x00"
 class RecallReply(NamedTuple):
     """The reply to a Recall: serialized histories, by ascending object id.
 
-    A history is empty if the server cannot serve that object.  ``known`` is false if it can serve no object at all.
+    A history is empty if the server cannot serve that object.  ``known`` is false if it can serve no object at all,
+    or does not know which objects come next.
     """
 
     known: bool

@@ -8,6 +8,7 @@ from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.messages import Listed
 from qunfs.protocol.replica.startup import Beginning
 from qunfs.protocol.store.interface import Building, Overlay, Redo, StoreView
+from qunfs.protocol.store.lost_ranges import IdRange
 from qunfs.protocol.store.row_log import RowLog
 
 
@@ -101,6 +102,15 @@ class GuardedStore:
 
     def damaged_objects(self) -> list[int]:
         return self._store.damaged_objects()
+
+    def lost_ranges(self) -> list[IdRange]:
+        return self._store.lost_ranges()
+
+    def is_unknown(self, obj: int) -> bool:
+        return self._store.is_unknown(obj)
+
+    def forget_lost_ranges(self) -> None:
+        self._store.forget_lost_ranges()
 
     def erase_damaged(self, objects: Iterable[int]) -> None:
         self._store.erase_damaged(objects)

@@ -21,6 +21,7 @@ from qunfs.protocol.model.messages import TOMBSTONE, Recall, RecallReply
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 from qunfs.protocol.replica.acceptance import accept, based_on_head, history_of_sibling, prove_elsewhere
 from qunfs.protocol.replica.peer_requests import ASK_AGAIN_S, Inquiry
+from qunfs.protocol.replica.range_search import RangeSearch, cut_before_loss
 from qunfs.protocol.replica.reaping_rule import RemovalReports, is_closed
 from qunfs.protocol.replica.rebuild_rule import (
     Found,
@@ -79,7 +80,8 @@ def answer_recall(
         listed = sorted({**dict(listed), **{obj: b"" for obj in lacking if question.after < obj <= end}}.items())
     # List the removed objects first, so that live objects need not be loaded.
     final = dict(store.ended(question.after, question.most)[0])
-    return RecallReply(True, tuple(listed), more, _closed(store, [one for one in listed if one[0] in final], before_ns))
+    reply = cut_before_loss(store.lost_ranges(), question.after, listed, more)
+    return reply._replace(closed=_closed(store, [one for one in reply.histories if one[0] in final], before_ns))
 
 
 def _closed(store: StoreView, listed: Iterable[tuple[int, bytes]], before_ns: int) -> tuple[int, ...]:
@@ -151,6 +153,10 @@ class Learning:
         """Map from an object to the record that its planned history has from a kept sibling."""
         self.given_up: set[int] = set()
         """The objects that have been damaged since before this incarnation, and are not erased yet."""
+        self._ranges: RangeSearch | None = None
+        """The search of the lost ranges, if they too date from before this incarnation."""
+        self._has_listed = False
+        """True if that search has ended, and its result is not persisted yet."""
         self.recall_leases: Callable[[list[int], float], bool] | None = None
         """Callback that recalls the read leases on objects, and returns whether any are left."""
         self._now = 0.0
@@ -167,6 +173,12 @@ class Learning:
         self._plans.clear()
         self._fetching.clear()
         self._end_request()
+        self._ranges = RangeSearch(self._quorums, self._store, self._inquiry) if self._store.lost_ranges() else None
+
+    def has_given_up_all(self) -> bool:
+        """Return whether all known damage dates from before this incarnation."""
+        has_new_ranges = self._ranges is None and len(self._store.lost_ranges()) > 0
+        return self.given_up.issuperset(self._store.damaged_objects()) and not has_new_ranges
 
     def knows(self, obj: int) -> bool:
         """Return whether an object needs no rebuilding (any more).  A newly damaged one counts as needing none."""
@@ -209,6 +221,8 @@ class Learning:
         The more objects await a retry, the less often it is.  Restarting from older progress only means that some
         objects are requested twice.
         """
+        if self._has_listed:
+            return True
         if self._worth_noting() == self._noted:
             return False
         return self.learnt_to == WHOLE or self._pages * PAGE >= len(self.unsettled)
@@ -216,6 +230,7 @@ class Learning:
     def noted(self) -> None:
         """Record that the progress has just been persisted."""
         self._noted, self._pages = self._worth_noting(), 0
+        self._has_listed = False
 
     def progress(self) -> dict[str, str | int | float]:
         """Return the progress counters for the status report."""
@@ -243,6 +258,8 @@ class Learning:
         self._hosts, self._now = hosts, now
         if not self._siblings.search(self.unsettled, self.given_up):
             return
+        if self._siblings.is_needed and self._store.lost_ranges() and not self._list_lost_ranges():
+            return
         while self.learnt_to != WHOLE:
             while self._plans and len(self._fetching) < AT_ONCE:
                 if not self._begin_fetching(self._plans[0], now):
@@ -259,6 +276,8 @@ class Learning:
             if not self._inquiry.has_begun:
                 self._choose(now)
             if not self._ids and self.learnt_to >= _END:
+                if not self.unsettled:
+                    self.learnt_to = WHOLE
                 return
             lacking = [server for server in servers_of(hosts) if server not in self._recalls]
             self.outgoing += self._inquiry.ask(Recall(max(0, self.learnt_to), PAGE, self._ids), lacking, now)
@@ -266,9 +285,27 @@ class Learning:
                 return
             self._take_page()
 
+    def _list_lost_ranges(self) -> bool:
+        """Advance the search of the lost ranges.  Return True once their objects are unsettled, and they are gone."""
+        if self._ranges is None:  # Wait for an incarnation that gives them up.
+            return False
+        self.outgoing += self._ranges.go_on(self._hosts, self._now)
+        if not self._ranges.is_done():
+            return False
+        for obj in sorted({*self._ranges.found, *self._siblings.named()}):
+            self.unsettled.setdefault(obj, ZERO.lt)
+        self._store.forget_lost_ranges()
+        self._ranges = None
+        self._has_listed = True
+        return True
+
     def told(self, server: int, number: int, reply: RecallReply, now: float = 0.0) -> None:
         """Record a peer's reply with object histories, if it answers the current request."""
         self._in_flight.answered(server, number, now)
+        if self._ranges is not None:
+            if self._inquiry.expects(server, number):
+                self._ranges.told(server, reply)
+            return
         is_as_asked = self._ids or not reply.histories or reply.histories[0][0] > self.learnt_to
         if self._inquiry.expects(server, number) and reply.known and is_as_asked:
             self._recalls[server] = reply
@@ -276,6 +313,8 @@ class Learning:
     def forget(self, server: int) -> None:
         """Discard a peer's reply, because the peer has begun a new incarnation."""
         self._recalls.pop(server, None)
+        if self._ranges is not None:
+            self._ranges.forget(server)
         self._inquiry.forget(server)
 
     def _choose(self, now: float) -> None:

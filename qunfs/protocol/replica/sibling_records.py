@@ -47,11 +47,15 @@ class SiblingRecords:
                 self._met_damage |= sibling not in given_up
             elif record := _unproven(history):
                 for obj in record.objects:
-                    if obj != sibling and obj in lost:
+                    if obj != sibling and (obj in lost or self._store.is_unknown(obj)):
                         self._records.setdefault(obj, {})[sibling] = record
             self._after = sibling
         self.is_done = not more
         return self.is_done and not self._met_damage
+
+    def named(self) -> list[int]:
+        """Return the lost objects that the records name."""
+        return list(self._records)
 
     def held(self, obj: int) -> Candidate | None:
         """Return the latest record that names a lost object, and that is still the head of its sibling."""

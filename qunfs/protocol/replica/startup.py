@@ -181,7 +181,8 @@ class Beginning:
         learning = self.learning.progress() if self.stage is Stage.LEARNING else {}
         lack = {"lacks_data": self.lacks_data} if self.lacks_data else {}
         if self._was_whole:
-            learning["damaged_objects"] = len({*self.learning.unsettled, *self._store.damaged_objects()})
+            objects = {*self.learning.unsettled, *self._store.damaged_objects()}
+            learning["damaged_objects"] = len(objects) + len(self._store.lost_ranges())
         return learning if self.is_repairing() else {"stage": self.stage.name.lower(), **learning, **lack}
 
     def _report_since_empty(self) -> dict[str, int]:
@@ -465,7 +466,7 @@ class Beginning:
         """Give up newly damaged objects, to rebuild them in a new incarnation.  Return whether that has begun."""
         damaged = self._store.damaged_objects()
         self._now, number = now, life_after(self._incarnation.number, wall_ns)
-        if self.learning.given_up.issuperset(damaged) or not self._may_repair(wall_ns):
+        if self.learning.has_given_up_all() or not self._may_repair(wall_ns):
             return False
         self.outgoing += self._status_inquiry.ask(StatusQuery(), self._others, now)
         is_next = number == self._incarnation.number + LIFE_STEP and self._has_served_a_step()

@@ -630,6 +630,8 @@ class Replica:
             raise MalformedMessage("only a client that may act for root may read the change feed")
         if self._unfinished_startup is not None and not self._unfinished_startup.is_repairing():
             return None
+        if self.store.lost_ranges():
+            return None
         return ChangeFeedReply(news_of(self.store, question.cursor, wall_ns)).pack(number)
 
     def _hold(self, origin: Origin, number: int, request: UpdatePauseRequest, now: float, wall_ns: int) -> list[Send]:

@@ -16,6 +16,7 @@ from qunfs.protocol.model.change_feed_pages import ChangeLog
 from qunfs.protocol.model.errors import LocalError
 from qunfs.protocol.model.history import LogicalTimestamp, ReplicaHistory
 from qunfs.protocol.model.messages import Listed
+from qunfs.protocol.store.lost_ranges import IdRange
 from qunfs.protocol.store.row_log import RowLog
 
 Difference = Mapping[bytes, bytes | None]
@@ -410,6 +411,15 @@ class StoreView(Protocol):
 
     def damaged_objects(self) -> list[int]:
         """Return the objects that are out of service because their stored data is damaged."""
+
+    def lost_ranges(self) -> list[IdRange]:
+        """Return, in ascending order, the ranges of ids in which objects may have been lost without a trace."""
+
+    def is_unknown(self, obj: int) -> bool:
+        """Return whether an object is in a lost range and has no rows.  Using it then raises ObjectDamaged."""
+
+    def forget_lost_ranges(self) -> None:
+        """Let the unknown objects be in their initial state.  This becomes durable with the next commit."""
 
     def erase_damaged(self, objects: Iterable[int]) -> None:
         """Return these damaged objects to their initial state, and make all changes durable at once."""

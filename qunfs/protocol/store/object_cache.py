@@ -37,11 +37,13 @@ from qunfs.protocol.store.large_states import (
     Row,
 )
 from qunfs.protocol.store.layout import (
+    _NOTE,
     DAMAGED,
     STATE,
     key_of,
 )
 from qunfs.protocol.store.loading import are_all_plain, load
+from qunfs.protocol.store.lost_ranges import LOST_RANGES, is_in, unpack_ranges
 from qunfs.protocol.store.version_tree import (
     Version,
     compose_into,
@@ -100,6 +102,7 @@ class ObjectCache:
         """The objects that are out of service because their stored data is damaged."""
         self._unmarked: list[int] = []
         """The damaged objects whose damage marker is not yet written."""
+        self._lost_ranges = unpack_ranges(rows.get(_NOTE + LOST_RANGES) or b"")
         self._genesis = MemoryRows()
         self._genesis_objects: Final = frozenset(genesis)
         for obj, state in genesis.items():
@@ -142,9 +145,12 @@ class ObjectCache:
         if obj in self._rested:
             self._waiting -= len(self._rested.pop(obj))
         try:
-            return load(self._rows, obj, obj in self._genesis_objects, self._all_plain)
+            known = load(self._rows, obj, obj in self._genesis_objects, self._all_plain)
         except MalformedMessage as error:
             raise self._damage(obj) from error
+        if self._lost_ranges and known.lies == NOWHERE and is_in(self._lost_ranges, obj):
+            raise ObjectDamaged(obj)  # It gets no mark, since a client can ask for any number of ids.
+        return known
 
     def _forget(self, spared: HeldObject | None) -> None:
         """Evict objects that were not opened recently, other than ``spared``, until the cache is within its limits."""

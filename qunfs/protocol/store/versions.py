@@ -67,17 +67,20 @@ from qunfs.protocol.store.large_states import (
     Row,
 )
 from qunfs.protocol.store.layout import (
+    _NOTE,
     AT_REST,
     BURIED,
     DAMAGED,
     HEADER,
     ID_END,
+    PACKED,
     STATE,
     key_of,
     rows_after,
     stamp,
     written_ms,
 )
+from qunfs.protocol.store.lost_ranges import LOST_RANGES, MARK_COUNT, IdRange, is_in
 from qunfs.protocol.store.migration import RELEASED_FORMAT, ReleasedRows
 from qunfs.protocol.store.object_cache import CACHED_VERSIONS, Genesis
 from qunfs.protocol.store.object_counts import page_of_ended
@@ -101,7 +104,6 @@ OLDER_FORMATS: Final = (RELEASED_FORMAT, _FORMAT_4, _FORMAT_5)
 """The formats that are converted when a store is opened."""
 _GENESIS_DIGEST_BYTES: Final = 16
 _META: Final = b"m"
-_NOTE: Final = b"n"
 _FETCHED_MAX: Final = 256
 """Maximum number of versions that are tracked as being fetched by peers."""
 _FETCHED_FOR: Final = 10_000
@@ -139,6 +141,7 @@ class VersionStore(PruningObjectCache):
         """The metadata values from :meth:`set_note` that are not yet written."""
         self._notes_wait = True
         """True while none of the unwritten metadata values has to be durable yet."""
+        self._mark_count = int(rows.get(_NOTE + MARK_COUNT) or 0)
         initial = list(self._genesis.scan(b""))
         digest = blake2b(msgpack.packb(initial), digest_size=_GENESIS_DIGEST_BYTES).digest()
         expected = FORMAT + digest
@@ -480,6 +483,18 @@ class VersionStore(PruningObjectCache):
     def damaged_objects(self) -> list[int]:
         return sorted(self.damaged)
 
+    def lost_ranges(self) -> list[IdRange]:
+        return self._lost_ranges
+
+    def is_unknown(self, obj: int) -> bool:
+        if not is_in(self._lost_ranges, obj) or obj in self.damaged or self._is_buried(obj):
+            return False
+        return self._rows.get(key_of(HEADER, obj)) is None and self._rows.get(key_of(PACKED, obj)) is None
+
+    def forget_lost_ranges(self) -> None:
+        self._lost_ranges = []
+        self.set_note(LOST_RANGES, b"")
+
     def erase_damaged(self, objects: Iterable[int]) -> None:
         rows = [row for obj in objects for row in self._erase(obj)]
         self._checkpoint(rows, True)  # The log must end here, since its calls build on the erased rows.
@@ -573,6 +588,9 @@ class VersionStore(PruningObjectCache):
             records += rows
         self._buried, self._rested = {}, {}
         headers += [(key_of(DAMAGED, obj), b"") for obj in self._unmarked]
+        if len(self.damaged) != self._mark_count:
+            self._mark_count = len(self.damaged)
+            self._notes[MARK_COUNT] = b"%d" % self._mark_count
         headers += [(_NOTE + name, value) for name, value in self._notes.items()]
         self._unmarked, self._notes, self._notes_wait = [], {}, True
         try:

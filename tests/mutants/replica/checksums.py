@@ -1,7 +1,10 @@
 """Rows whose damage goes unnoticed, or is noticed and not repaired."""
 
-from qunfs.protocol.store import loading, object_counts
-from qunfs.server import _checksums, _damaged_rows
+import math
+
+from qunfs.protocol.replica import range_search, sibling_records
+from qunfs.protocol.store import loading, lost_ranges, object_counts
+from qunfs.server import _checksums, _damaged_rows, _pages, database_checks, store
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
@@ -16,11 +19,11 @@ LOST = f"{STORE}::test_a_row_that_cannot_be_corrected_marks_its_object"
 def _without(kind):
     """Leave the rows of one kind out of what replaces the damage."""
 
-    def changed(real, *arguments):
-        damage = real(*arguments)
-        return damage._replace(changes={key: value for key, value in damage.changes.items() if key[:1] != kind})
+    def without(real, self, *arguments, **options):
+        real(self, *arguments, **options)
+        self.changes = {key: value for key, value in self.changes.items() if key[:1] != kind}
 
-    wrap(_damaged_rows.find_damage, changed)
+    wrap(_damaged_rows.Replacement.__init__, without)
 
 
 @mutant("a row that is read is verified", WHERE, HIDDEN)
@@ -84,16 +87,82 @@ def counts_kept_after_damage() -> None:
 )
 def corrections_overwrite() -> None:
     """An old value returns."""
-    returns(_damaged_rows._has, False)
+    returns(_damaged_rows.Replacement._has, False)
 
 
 @mutant("the scan comes back", WHERE, f"{STORE}::test_the_scan_reads_every_row_once_a_day")
 def rows_scanned_once() -> None:
     """Damage to an idle object stays until the next start."""
-    wrap(_damaged_rows.RowScan.step, lambda real, self, limits, now: real(self, limits, 0))
+
+    def once(real, self, limits):
+        self._began = math.inf if self._began > -math.inf else self._began
+        return real(self, limits)
+
+    wrap(database_checks.PageScan.step, once)
 
 
 @mutant("no version descends from itself", WHERE, f"{STORE}::test_without_checksums_no_flipped_bit_makes_a_store_loop")
 def cycles_loaded() -> None:
     """Pruning loops for ever."""
     returns(loading._has_cycle, False)
+
+
+PAGES = "tests/server/test_database_checks.py"
+COST = f"{PAGES}::test_a_lost_page_costs_its_objects_and_at_most_the_next"
+RANGES = "tests/protocol/adversaries/test_lost_ranges.py"
+
+
+@mutant("a lost page marks the objects that had rows in it", WHERE, COST)
+def lost_pages_unmarked() -> None:
+    """A directory is served without some of its names."""
+    returns(_damaged_rows.Replacement._partly_lost, set())
+
+
+@mutant("an object without rows in a lost range is not absent", WHERE, COST)
+def lost_objects_absent() -> None:
+    """A file whose only row is lost does not exist."""
+    returns(lost_ranges.is_in, False)
+
+
+@mutant(
+    "a header is checked before LMDB uses it",
+    WHERE,
+    f"{PAGES}::test_rows_without_objects_or_checksums_are_kept_whole_or_refused",
+)
+def headers_believed() -> None:
+    """One bit makes a server take all free space."""
+    returns(_pages.Pages.check_header, True)
+
+
+@mutant(
+    "a start without a check is marked first", WHERE, f"{PAGES}::test_a_crash_while_a_large_store_opens_is_not_repeated"
+)
+def unchecked_start_unmarked() -> None:
+    """A bad page crashes every start."""
+    returns(store._write_mark, None)
+
+
+@mutant("a listing ends before a lost range", WHERE, f"{RANGES}::test_a_listing_claims_nothing_about_a_lost_range")
+def lost_ranges_listed() -> None:
+    """A server tells its peers that the objects it has lost never existed."""
+    wrap(range_search.cut_before_loss, lambda real, _, *arguments: real([], *arguments))
+
+
+@mutant(
+    "a repairable set lists a lost range",
+    WHERE,
+    f"{RANGES}::test_a_range_stays_lost_until_a_repairable_set_has_listed_it",
+)
+def lost_ranges_dropped() -> None:
+    """The objects in the range are forgotten."""
+    returns(range_search.RangeSearch.is_done, True)
+
+
+@mutant(
+    "an object that only a kept record names is rebuilt",
+    WHERE,
+    f"{RANGES}::test_an_object_that_no_peer_lists_waits_for_its_siblings_record",
+)
+def unlisted_siblings_forgotten() -> None:
+    """The server shows a record on one object, and denies it on the other."""
+    returns(sibling_records.SiblingRecords.named, [])

@@ -26,9 +26,10 @@ BESIDE_A = A + 12
 class Damage(Forgetting):
     """Servers that have all accepted one update of each object."""
 
-    def __init__(self, b: int = 1, t: int = 1) -> None:
-        super().__init__([A, B, BESIDE_A], b, t)
-        self.first = {obj: self.do(METHOD, [obj], range(self.quorums.q), self.benign) for obj in self.objects}
+    def __init__(self, b: int = 1, t: int = 1, unused=()) -> None:
+        used = [A, B, BESIDE_A]
+        super().__init__([*used, *unused], b, t)
+        self.first = {obj: self.do(METHOD, [obj], range(self.quorums.q), self.benign) for obj in used}
 
     def knows(self, server: int, obj: int) -> bool:
         return obj not in self.stores[server].damaged and super().knows(server, obj)

@@ -24,7 +24,7 @@ def test_a_bit_that_flips_under_an_idle_server_is_repaired(tmp_path, t):
     with up(made.directory):
         pid = processes.replica_pid(made, 0)
         flip(made.data_directory(0), row, 8 * len(row[0]) - 1)
-        eventually(lambda: "wrong checksums" in (made.directory / "log/server-0.log").read_text())
+        eventually(lambda: "1 bad row" in (made.directory / "log/server-0.log").read_text())
         eventually(lambda: here("status", made.directory, "--check")[0] == 0)
         assert told("status", made.directory)["replicas"][0].get("damage_repairs", 0) == t
         assert processes.replica_pid(made, 0) == pid

@@ -1,0 +1,357 @@
+"""Read an LMDB file page by page, and check its structure.
+
+LMDB believes its file: a bad page can abort the process, hide rows, or make it allocate without limit.  This reader
+maps nothing and believes nothing.  Unlike ``lmdb.verify``, it tells which keys a bad page had, and can begin at any
+key, so that a database in use can be read in slices between its transactions.
+
+The layout is that of LMDB 0.9 on a 64-bit machine.
+"""
+
+import errno
+import os
+import struct
+from bisect import bisect_right
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import lru_cache
+from operator import lt
+from typing import Final, NamedTuple
+
+from qunfs.server._checksums import CHECKSUM_BYTES, RowDamaged, is_sound
+
+Row = tuple[bytes, bytes]
+
+_PAGE: Final = struct.Struct("=Q2xHHH")
+"""A page's number, its flags, the end of its nodes' offsets, and the start of its nodes."""
+_OVERFLOW_PAGE: Final = struct.Struct("=Q2xHI")
+"""The number, flags and page count of the first page of a large value."""
+_NODE: Final = struct.Struct("=IHH")
+"""A node's value size and flags, which in a branch are its child's number, and its key size."""
+_META: Final = struct.Struct("=Q2xH4xII16x48s48sQQ")
+_TREE: Final = struct.Struct("=IHHQQQQQ")
+_NUMBER: Final = struct.Struct("=Q")
+_BRANCH, _LEAF, _OVERFLOW, _META_FLAG = 1, 2, 4, 8
+_MAGIC, _VERSION = 0xBEEFC0DE, 1
+_INTEGER_KEYS: Final = 8
+_NO_PAGE: Final = (1 << 64) - 1
+_META_PAGES: Final = 2
+_PAGE_SIZES: Final = [1 << bits for bits in range(9, 16)]
+_DEPTH_MAX: Final = 32
+_CACHED_PAGES: Final = 256
+
+
+class _Tree(NamedTuple):
+    page_bytes: int
+    flags: int
+    depth: int
+    branches: int
+    leaves: int
+    overflows: int
+    entries: int
+    root: int
+
+
+class _Meta(NamedTuple):
+    """One of the two headers, which transactions write in turn."""
+
+    is_labeled: bool
+    free: _Tree
+    main: _Tree
+    last_page: int
+    transaction: int
+
+
+class Leaf(NamedTuple):
+    """A page of rows."""
+
+    number: int
+    rows: list[Row]
+    """The rows whose checksums are right, in order and without the checksums."""
+    damaged: list[Row]
+    """The other rows, as they are stored."""
+    large_bytes: int
+    """The size of the values that have pages of their own."""
+
+
+class Gap(NamedTuple):
+    """A part of the tree that cannot be read.  It had no key below ``start``, and ends before the next row."""
+
+    start: bytes
+
+
+class Pages:
+    """The last committed state of an open file, which must not change while this is in use.
+
+    Raises RowDamaged if the headers are unusable.  Everything here can raise OSError.
+    """
+
+    def __init__(self, file: int, has_checksums: bool | None = None) -> None:
+        self._file = file
+        first = self._meta(0)
+        self.page_bytes = first.free.page_bytes
+        if self.page_bytes not in _PAGE_SIZES:
+            raise RowDamaged("its first header is unreadable")
+        self._metas = [first, self._meta(1)]
+        if self._metas[1].free.page_bytes != self.page_bytes:
+            raise RowDamaged("its second header is unreadable")
+        self._file_pages = os.fstat(file).st_size // self.page_bytes
+        self._newest = max(self._metas, key=lambda meta: meta.transaction)
+        self._free: set[int] = set()
+        self._is_lenient = False
+        self._branch = lru_cache(_CACHED_PAGES)(self._read_branch)
+        self.leaf = lru_cache(_CACHED_PAGES)(self._read_leaf)
+        self.depth = 0
+        """The depth of the last leaf that was reached."""
+        self.has_checksums = False
+        self.has_checksums = self._find_checksums() if has_checksums is None else has_checksums
+        self.leaf.cache_clear()
+
+    @property
+    def tree(self) -> _Tree:
+        """What the header says about the rows."""
+        return self._newest.main
+
+    def check_header(self) -> bool:
+        """Return whether the headers and the list of free pages agree with each other and with the file.
+
+        Later reads use the header that is really the newer one, and reject free pages.  Raises RowDamaged if it is
+        unclear which that is.
+        """
+        lists = [self._free_list(meta) for meta in self._metas]
+        numbers = [meta.transaction for meta in self._metas]
+        # The headers are of consecutive transactions, and each transaction lists the pages it freed under its number.
+        freed_in = [max(found or [0]) for found in lists]
+        newer = {int(pair[1] > pair[0]) for pair in (numbers, freed_in) if abs(pair[0] - pair[1]) == 1}
+        if not any(numbers):
+            newer = {0}
+        if len(newer) != 1:
+            raise RowDamaged("its headers do not tell which of them is the newer")
+        index = newer.pop()
+        meta = self._newest = self._metas[index]
+        free = [number for pages in (lists[index] or {}).values() for number in pages]
+        counted = sum(tree.branches + tree.leaves + tree.overflows for tree in (meta.free, meta.main))
+        self._free = set(free)
+        self._forget_pages()
+        return (
+            lists[index] is not None
+            and all(one.is_labeled for one in self._metas)
+            and (numbers[index] - numbers[1 - index] == 1 or not any(numbers))
+            and (meta.free.flags, meta.main.flags) == (_INTEGER_KEYS, 0)
+            and _META_PAGES + counted + len(free) == meta.last_page + 1 <= self._file_pages
+            and len(self._free) == len(free)
+            and max(free, default=0) <= meta.last_page
+            and meta.main.root not in self._free
+        )
+
+    def set_lenient(self, is_lenient: bool) -> None:
+        """Choose whether to do without the branches' keys, and the parts of a leaf's header that its rows imply."""
+        self._is_lenient = is_lenient
+        self._forget_pages()
+
+    def walk(self, start: bytes = b"", stop: bytes | None = None) -> Iterator[Leaf | Gap]:
+        """Yield, in order, the leaves and gaps that may have keys with start <= key < stop."""
+        following = b""
+        waiting: list[tuple[int, int, bytes, bytes | None]] = []
+        if self.tree.root != _NO_PAGE:
+            waiting.append((self.tree.root, 1, b"", None))
+        while waiting:
+            number, depth, low, high = waiting.pop()
+            if stop is not None and low >= stop:
+                return
+            if depth > _DEPTH_MAX or (high is not None and low >= high):
+                yield Gap(following)
+            elif branch := self._branch(number, depth):
+                keys, children = branch
+                first = max(0, bisect_right(keys, start) - 1) if start else 0
+                end = len(keys) if stop is None else max(first + 1, bisect_right(keys, stop))
+                for at in reversed(range(first, end)):
+                    below = keys[at + 1] if at + 1 < len(keys) else high
+                    if below is not None and high is not None:
+                        below = min(below, high)
+                    bounds = (b"", None) if self._is_lenient else (max(low, keys[at]), below)
+                    waiting.append((children[at], depth + 1, *bounds))
+            elif (leaf := self.leaf(number)) is None:
+                yield Gap(max(low, following))
+            elif leaf.rows and (leaf.rows[0][0] < max(low, following) or (high and leaf.rows[-1][0] >= high)):
+                yield Gap(following)  # Either the leaf is wrong or its bounds are.
+            else:
+                self.depth = depth
+                following = leaf.rows[-1][0] + b"\0" if leaf.rows else following
+                yield leaf
+
+    def scan(self, start: bytes = b"", stop: bytes | None = None) -> Iterator[Row]:
+        """Yield the rows with start <= key < stop.  Raises RowDamaged at a page that has any damage."""
+        for found in self.walk(start, stop):
+            if isinstance(found, Gap):
+                raise RowDamaged("a page is unreadable")
+            if found.damaged:
+                raise RowDamaged("a row has a wrong checksum")
+            yield from rows_between(found.rows, start, stop)
+
+    def _find_checksums(self) -> bool:
+        """Return whether the rows have checksums, by two rows that no client controls.  Either may be damaged."""
+        for key in (b"\x00journal", b"m"):
+            for number in self._path_to(key):
+                nodes = self._nodes(self._read(number), is_leaf=True, is_lenient=True) or []
+                if any(is_sound(key, value) for found, value, _ in nodes if found == key):
+                    return True
+        return False
+
+    def _path_to(self, key: bytes) -> list[int]:
+        path = [self.tree.root]
+        while len(path) < _DEPTH_MAX and (branch := self._branch(path[-1], len(path))):
+            path.append(branch[1][bisect_right(branch[0], key) - 1])
+        return path
+
+    def _forget_pages(self) -> None:
+        self._branch.cache_clear()
+        self.leaf.cache_clear()
+
+    def _meta(self, number: int) -> _Meta:
+        data = os.pread(self._file, _META.size, number and self.page_bytes).ljust(_META.size, b"\0")
+        *label, free, main, last_page, transaction = _META.unpack(data)
+        trees = [_Tree(*_TREE.unpack(tree)) for tree in (free, main)]
+        return _Meta(label == [number, _META_FLAG, _MAGIC, _VERSION], trees[0], trees[1], last_page, transaction)
+
+    def _read(self, number: int) -> bytes:
+        """Return a page, or zeros if it cannot be in use or is another page's copy."""
+        if _META_PAGES <= number < self._file_pages and number not in self._free:
+            page = self._pread(self.page_bytes, number * self.page_bytes)
+            if _NUMBER.unpack_from(page)[0] == number:
+                return page
+        return bytes(self.page_bytes)
+
+    def _pread(self, size: int, offset: int) -> bytes:
+        """Read from the file.  A sector that the disk cannot read is damage like any other."""
+        try:
+            return os.pread(self._file, size, offset).ljust(size, b"\0")
+        except OSError as error:
+            if error.errno != errno.EIO:
+                raise
+            return bytes(size)
+
+    def _read_branch(self, number: int, depth: int) -> tuple[list[bytes], list[int]] | None:
+        """Return the lowest key and the number of each child, or None if the page is no sound branch."""
+        if self._is_lenient and depth == self.tree.depth:
+            return None
+        page = self._read(number)
+        nodes = _PAGE.unpack_from(page)[1] == _BRANCH and self._nodes(page, is_leaf=False)
+        if not nodes:
+            return None
+        return [b"", *[key for key, _, _ in nodes[1:]]], [child for _, _, child in nodes]
+
+    def _read_leaf(self, number: int) -> Leaf | None:
+        """Return a leaf, or None if the page is no sound one."""
+        stored = self._stored_rows(self._read(number))
+        if stored is None:
+            return None
+        damaged: list[Row] = []
+        rows = stored
+        if self.has_checksums:
+            rows = [(key, value[:-CHECKSUM_BYTES]) for key, value in stored if is_sound(key, value)]
+            if len(rows) < len(stored):
+                damaged = [row for row in stored if not is_sound(*row)]
+        keys = [key for key, _ in rows]
+        large_bytes = sum([len(value) for _, value in stored if 2 * len(value) > self.page_bytes])
+        return Leaf(number, rows, damaged, large_bytes) if all(map(lt, keys, keys[1:])) else None
+
+    def _stored_rows(self, page: bytes) -> list[Row] | None:
+        if _PAGE.unpack_from(page)[1] != _LEAF and not self._is_lenient:
+            return None
+        nodes = self._nodes(page, is_leaf=True, is_lenient=self._is_lenient)
+        if nodes is None:
+            return None
+        rows = []
+        for key, value, large_bytes in nodes:
+            whole = self._large_value(_NUMBER.unpack(value)[0], large_bytes) if large_bytes else value
+            if whole is None and not self.has_checksums:
+                return None
+            rows.append((key, whole or b""))
+        return rows
+
+    def _large_value(self, number: int, size: int) -> bytes | None:
+        _, flags, count = _OVERFLOW_PAGE.unpack_from(self._read(number))
+        if flags != _OVERFLOW or size + _PAGE.size > count * self.page_bytes or number + count > self._file_pages:
+            return None
+        if not self._free.isdisjoint(range(number, number + count)):
+            return None
+        return self._pread(size, number * self.page_bytes + _PAGE.size)
+
+    def _nodes(self, page: bytes, is_leaf: bool, is_lenient: bool = False) -> list[tuple[bytes, bytes, int]] | None:
+        """Return each node's key, its value, and its child or the size of its large value.  None means damage.
+
+        The nodes of a sound page fill its end exactly, and its header lists each of them.  So either is enough.
+        """
+        _, _, lower, upper = _PAGE.unpack_from(page)
+        count = (min(lower, len(page)) - _PAGE.size) // 2
+        offsets = struct.unpack_from(f"={max(0, count)}H", page, _PAGE.size)
+        nodes = _nodes_from(page, upper, is_leaf)
+        if nodes and _PAGE.size + 2 * len(nodes) == lower <= upper and nodes.keys() == set(offsets):
+            return [nodes[offset] for offset in offsets]
+        if not is_lenient:
+            return None
+        listed = _nodes_from(page, min(offsets, default=0), is_leaf)
+        if listed.keys() == set(offsets) and len(listed) > len(nodes):
+            nodes = listed
+        return sorted(nodes.values()) or None
+
+    def _free_list(self, meta: _Meta) -> dict[int, tuple[int, ...]] | None:
+        """Return the free pages by the transaction that freed them, or None if the list is damaged."""
+        found: dict[int, tuple[int, ...]] = {}
+        waiting = [] if meta.free.root == _NO_PAGE else [(meta.free.root, 1)]
+        seen = set()
+        while waiting:
+            number, depth = waiting.pop()
+            if number in seen:
+                return None
+            seen.add(number)
+            if depth < meta.free.depth and (branch := self._read_branch(number, 0)):
+                waiting += [(child, depth + 1) for child in reversed(branch[1])]
+                continue
+            rows = self._stored_rows(self._read(number))
+            if rows is None or depth != meta.free.depth:
+                return None
+            for key, value in rows:
+                pages = _page_numbers(value)
+                if pages is None or len(key) != _NUMBER.size:
+                    return None
+                found[_NUMBER.unpack(key)[0]] = pages
+        return found if len(found) == meta.free.entries and list(found) == sorted(found) else None
+
+
+def rows_between(rows: list[Row], start: bytes, stop: bytes | None) -> list[Row]:
+    """Return those of a leaf's rows that have start <= key < stop."""
+    return rows[bisect_right(rows, (start,)) : None if stop is None else bisect_right(rows, (stop,))]
+
+
+def _nodes_from(page: bytes, offset: int, is_leaf: bool) -> dict[int, tuple[bytes, bytes, int]]:
+    """Return the nodes by their offsets if they lead from ``offset`` exactly to the page's end, or else none."""
+    nodes = {}
+    unpack = _NODE.unpack_from
+    last = len(page) - _NODE.size
+    while _PAGE.size < offset <= last:
+        size, flags, key_bytes = unpack(page, offset)
+        key_at = offset + 8
+        end = value_at = key_at + key_bytes
+        if not is_leaf:
+            number = size | flags << 32
+        elif not flags:
+            number = 0
+            end += size
+        elif flags == 1 and size:
+            number = size
+            end += 8
+        else:
+            return {}
+        nodes[offset] = page[key_at:value_at], page[value_at:end], number
+        offset = end + (end & 1)
+    return nodes if offset == len(page) else {}
+
+
+def _page_numbers(value: bytes) -> tuple[int, ...] | None:
+    """Parse a record of free pages: their count, and then their numbers in descending order."""
+    with suppress(struct.error):
+        numbers = struct.unpack_from(f"={_NUMBER.unpack_from(value)[0]}Q", value, _NUMBER.size)
+        if all(map(lt, (*numbers[1:], _META_PAGES - 1), numbers)):
+            return numbers
+    return None

@@ -1,0 +1,127 @@
+"""Check a database before LMDB is trusted with it, and again while it is in use.  Replace it if it is damaged."""
+
+import logging
+import math
+import time
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from qunfs.base.system_errors import process_remedy
+from qunfs.protocol.model.errors import DataLost, StorageError
+from qunfs.protocol.model.limits import Limits
+from qunfs.protocol.replica.reaping import _FULL_SCAN_EVERY
+from qunfs.server._checksums import RowDamaged
+from qunfs.server._damaged_rows import Replacement, Survey
+from qunfs.server._pages import Pages
+from qunfs.server.database_rewrite import SLICE_BYTES, SLICE_ROWS, replace_database
+from qunfs.server.lmdb_rows import LmdbRows
+
+log = logging.getLogger("qunfs.server")
+
+_VERIFIED_BYTES_MAX: Final = 16 << 20
+"""Size up to which a database is read whole whenever it is opened, since that takes only a moment."""
+_FIRST_SCAN_PAUSE: Final = 4
+"""Pause after a slice of the first scan, as a multiple of the time that the slice took."""
+_SCAN_PAUSE_S: Final = 1.0
+
+
+def can_be_checked_later(directory: Path) -> bool:
+    """Return whether a database is too large to read whole at each start, and has a sound header."""
+    with _pages_in(directory) as pages:
+        if pages is None:
+            return False
+        return (pages.tree.leaves + pages.tree.overflows) * pages.page_bytes > _VERIFIED_BYTES_MAX and (
+            pages.check_header()
+        )
+
+
+def repair_objects(directory: Path, can_repair: bool, initial: Collection[int] = ()) -> bool:
+    """Read all of a replica's closed database, replace it if it is damaged, and return whether it was.
+
+    See :class:`Replacement`.  Raises DataLost if the replica cannot do without what is lost, and StorageError if the
+    disk fails or has no space for a copy.
+    """
+    with _pages_in(directory) as pages:
+        if pages is None or (survey := Survey(pages)).is_sound:
+            return False
+        replacement = Replacement(survey, can_repair, initial)
+        if replacement.is_fatal:
+            raise RowDamaged("rows are lost that the other servers cannot supply")
+        _log_damage(directory, survey)
+        replace_database(directory, replacement.rows(), pages.has_checksums, survey.size())
+        return True
+
+
+def repair_structure(directory: Path) -> None:
+    """Like :func:`repair_objects`, for a database that can lose no row at all."""
+    with _pages_in(directory) as pages:
+        if pages is None or (survey := Survey(pages)).is_sound:
+            return
+        if survey.gaps or survey.damaged or survey.lacks_rows:
+            raise RowDamaged("rows are lost")
+        _log_damage(directory, survey)
+        replace_database(directory, survey.scan(), pages.has_checksums, survey.size())
+
+
+def _log_damage(directory: Path, survey: Survey) -> None:
+    log.error(
+        "the database in %s is damaged, with %d bad row(s) and %d lost range(s) of rows, and its sound rows are "
+        "copied to a new file: check the disk",
+        directory,
+        len(survey.damaged),
+        len(survey.gaps),
+    )
+
+
+@contextmanager
+def _pages_in(directory: Path) -> Iterator[Pages | None]:
+    """Open a directory's database, or yield None if it has yet to be created."""
+    path = directory / "data.mdb"
+    try:
+        if not path.exists() or not path.stat().st_size:
+            yield None
+            return
+        with path.open("rb", buffering=0) as file:
+            yield Pages(file.fileno())
+    except RowDamaged as error:  # As it is, this would make the server check the file again.
+        raise DataLost(f"the data in {directory} is damaged ({error}): rebuild this server from the others") from error
+    except OSError as error:
+        remedy = process_remedy(error) or "check its owner and the disk"
+        raise StorageError(f"cannot read {path} ({error}): {remedy}") from error
+
+
+class PageScan:
+    """A background scan that reads every page, so that damage is found in objects that nobody uses.
+
+    The first scan hurries unless the database ``is_checked``, because until its end LMDB may meet a bad page first.
+    """
+
+    def __init__(self, table: LmdbRows, is_checked: bool, clock: Callable[[], float] = time.monotonic) -> None:
+        self._table = table
+        self._is_checked = is_checked
+        self._clock = clock
+        self._next: bytes | None = None
+        """The first key that the running scan has not read, or None between scans."""
+        self._began = -math.inf
+        self._due = -math.inf
+
+    def step(self, limits: Limits) -> float:
+        """Read a few pages if that is due, and return the seconds until the next time.  Raises RowDamaged."""
+        now = self._clock()
+        if now < self._due:
+            return self._due - now
+        self._due = now + _SCAN_PAUSE_S
+        if self._next is None:
+            if now < self._began + _FULL_SCAN_EVERY * limits.bury_after_s:
+                return _SCAN_PAUSE_S
+            self._began = now
+            self._table.check_header()
+        _, self._next = self._table.read_slice(self._next or b"", SLICE_ROWS, SLICE_BYTES)
+        self._is_checked |= self._next is None
+        if self._is_checked:
+            return _SCAN_PAUSE_S
+        pause_s = _FIRST_SCAN_PAUSE * (self._clock() - now)
+        self._due = self._clock() + pause_s
+        return pause_s
