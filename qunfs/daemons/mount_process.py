@@ -255,8 +255,9 @@ async def _try_mountpoint(request: MountRequest, core: "QuClient | BlockClient",
 
     def look() -> None:
         os.stat(request.mountpoint)
-        with contextlib.suppress(PermissionError), os.scandir(request.mountpoint) as entries:
-            next(entries, None)
+        # A listing would wait for the attributes of every entry, so one damaged object would prevent the mount.
+        with contextlib.suppress(PermissionError):
+            os.scandir(request.mountpoint).close()
 
     with trio.move_on_after(request.wait_seconds) as scope:
         await trio.to_thread.run_sync(look, abandon_on_cancel=True)

@@ -5,7 +5,7 @@ Start at :mod:`state_machine`, whose ``Replica`` turns each received message int
 - Requests: :mod:`admission` and :mod:`culling` check an update, :mod:`execution` runs it and :mod:`acceptance` records
   it.  :mod:`queries` answers reads.  :mod:`object_sync` fetches missing versions from peers.
 - Data loss: :mod:`startup` detects it, :mod:`incarnation_tracking` tracks incarnations, and :mod:`replica_rebuild`
-  rebuilds the replica.
+  rebuilds the replica.  :mod:`range_search` finds the objects of which even the ids are lost.
 - Removed objects: :mod:`reaping_rule` and :mod:`reaping` replace them by tombstones.
 - Contention: :mod:`time_slicing` gives each contending client a time slice.
 

@@ -151,7 +151,7 @@ def lost_ranges_listed() -> None:
 @mutant(
     "a repairable set lists a lost range",
     WHERE,
-    f"{RANGES}::test_a_range_stays_lost_until_a_repairable_set_has_listed_it",
+    f"{RANGES}::test_a_repairable_set_lists_a_range_and_its_objects_outlast_a_restart",
 )
 def lost_ranges_dropped() -> None:
     """The objects in the range are forgotten."""

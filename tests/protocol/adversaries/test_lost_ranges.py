@@ -7,8 +7,8 @@ from qunfs.protocol.model.messages import Recall, RecallReply
 from qunfs.protocol.replica.replica_rebuild import answer_recall
 from qunfs.protocol.store.layout import _NOTE, key_of
 from qunfs.protocol.store.lost_ranges import LOST_RANGES, pack_ranges
+from tests.protocol.adversaries.damage import BESIDE_A, FIVE, METHOD, Damage
 from tests.protocol.adversaries.forgetting import without
-from tests.protocol.adversaries.test_damage_repair import BESIDE_A, FIVE, METHOD, Damage
 from tests.simulation.scripted import A, B
 
 
@@ -34,7 +34,7 @@ def test_servers_that_have_lost_different_ranges_heal_together() -> None:
     assert [stage.held(obj)[server].head for server, obj in enumerate(stage.objects)] == list(stage.first.values())
 
 
-def test_a_range_stays_lost_until_a_repairable_set_has_listed_it() -> None:
+def test_a_repairable_set_lists_a_range_and_its_objects_outlast_a_restart() -> None:
     stage = Damage()
     lose(stage, 0, A)
     stage.go(6.0)
