@@ -253,7 +253,7 @@ def _read(
             if isinstance(message, InUse):
                 raise message
             if isinstance(message, str):
-                fault = message
+                fault = message or fault  # An empty one only shows progress.
             elif isinstance(message, RegisterRows):
                 registers.take(disk, message)
             elif not isinstance(message, Origin):
