@@ -131,7 +131,7 @@ def served(sample, directory):
 
 
 def served_once(sample, directory, verify):
-    store = open_store(directory, GENESIS, "async", verify=verify, can_repair=False)
+    store = open_store(directory, GENESIS, "sync", verify=verify, can_repair=False)
     try:
         scan_all(store.disk.table)
         refused = sample.lacking(store)
