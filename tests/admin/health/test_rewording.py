@@ -47,6 +47,9 @@ def reword_all():
 
     assert not any(REWORDED.search(getattr(one, "__file__", None) or "") for one in sys.modules.values())
     usual, SourceFileLoader.get_code = SourceFileLoader.get_code, get_code
+    from qunfs.protocol.replica import namespace_loss
+
+    namespace_loss.SUMMARY = " <lost> "  # Its module may be compiled, and then has no source to rewrite.
 
 
 def views(made):
