@@ -74,7 +74,8 @@ def _directories_in_use() -> Iterator[Path]:
     """Yield the directories of running servers and mounts.  These keep ``DIR/run`` open, which follows a move."""
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
-            if b"qunfs" in (process / "cmdline").read_bytes():
+            # A mount must not read cmdline: that waits for a process that is itself waiting for the mount.
+            if (process / "exe").readlink().name.startswith("python"):
                 targets = [Path(target) for _, target in open_files(int(process.name))]
                 yield from (target.parent for target in targets if target.name == "run")
 

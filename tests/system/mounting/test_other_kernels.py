@@ -115,6 +115,7 @@ def test_in_a_guest_with_yama(kernel: str, uid: int, tmp_path: Path) -> None:
     require(*PROGRAMS, kernel=kernel)
     folder = tmp_path / "work"
     machine = prepare(folder, addresses=[(HOST, 9000)], genesis=Genesis(uid, uid, 0o755, 0))
+    (machine.cluster.directory / "origin").unlink()  # The guest gets a copy, and would search for the original.
     pack_qunfs(folder / "packages")
     users = {"/etc/passwd": f"root:x:0:0::/root:/bin/sh\nuser:x:{USER}:{USER}::{folder}:/bin/sh\n"}
     with booted([*PROGRAMS, "env", *interpreter(), folder, WATCHED], files=users, kernel=kernel) as guest:
