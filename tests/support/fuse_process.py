@@ -18,6 +18,7 @@ from pathlib import Path
 import trio
 
 from qunfs.base.garbage_collection import collect_rarely
+from qunfs.client.vfs import layer
 from qunfs.client.vfs.inodes import Inodes
 from qunfs.fuse_client import operations
 from qunfs.fuse_client.mount import MountOptions, serve
@@ -55,6 +56,7 @@ def main() -> int:
     if options.pop("noatime", False):
         options["flags"] = frozenset({"noatime"})
     if options.pop("frozen", False):
+        layer.COMMIT_EVERY_S = 3600.0  # A timed commit would add to the requests that a test counts.
         ticks, clock = count(0.0, 1e-9), Path(options.pop("clock", "/dev/null"))
         Inodes.__init__.__defaults__ = (lambda: clock.stat().st_size + next(ticks), *Inodes.__init__.__defaults__[1:])
     if options.pop("logs_xattrs", False):
