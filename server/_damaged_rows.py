@@ -49,7 +49,6 @@ class Survey:
         is_header_sound = pages.check_header()
         self._read()
         self.is_sound = is_header_sound and self._is_complete() and not self.damaged
-        self.is_sound &= not self._leaves or pages.depth == pages.tree.depth
         if self.gaps:
             # If all rows are there and in order nonetheless, the damage is only in what leads to them.
             pages.set_lenient(True)

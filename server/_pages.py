@@ -100,11 +100,7 @@ class Pages:
         self._is_lenient = False
         self._branch = lru_cache(_CACHED_PAGES)(self._read_branch)
         self.leaf = lru_cache(_CACHED_PAGES)(self._read_leaf)
-        self.depth = 0
-        """The depth of the last leaf that was reached."""
-        self.has_checksums = False
         self.has_checksums = self._find_checksums() if has_checksums is None else has_checksums
-        self.leaf.cache_clear()
 
     @property
     def tree(self) -> _Tree:
@@ -141,6 +137,7 @@ class Pages:
             and len(self._free) == len(free)
             and max(free, default=0) <= meta.last_page
             and meta.main.root not in self._free
+            and meta.main.depth == (0 if meta.main.root == _NO_PAGE else len(self._path_to(b"")))
         )
 
     def set_lenient(self, is_lenient: bool) -> None:
@@ -175,7 +172,6 @@ class Pages:
             elif leaf.rows and (leaf.rows[0][0] < max(low, following) or (high and leaf.rows[-1][0] >= high)):
                 yield Gap(following)  # Either the leaf is wrong or its bounds are.
             else:
-                self.depth = depth
                 following = leaf.rows[-1][0] + b"\0" if leaf.rows else following
                 yield leaf
 

@@ -32,9 +32,8 @@ def can_be_checked_later(directory: Path) -> bool:
     with _pages_in(directory) as pages:
         if pages is None:
             return False
-        return (pages.tree.leaves + pages.tree.overflows) * pages.page_bytes > _VERIFIED_BYTES_MAX and (
-            pages.check_header()
-        )
+        size = (pages.tree.leaves + pages.tree.overflows) * pages.page_bytes
+        return size > _VERIFIED_BYTES_MAX and pages.check_header()
 
 
 def repair_objects(directory: Path, can_repair: bool, initial: Collection[int] = ()) -> bool:
@@ -117,8 +116,7 @@ class PageScan:
             if now < self._began + _FULL_SCAN_EVERY * limits.bury_after_s:
                 return _SCAN_PAUSE_S
             self._began = now
-            self._table.check_header()
-        _, self._next = self._table.read_slice(self._next or b"", SLICE_ROWS, SLICE_BYTES)
+        _, self._next = self._table.read_slice(self._next or b"", SLICE_ROWS, SLICE_BYTES, checks_header=True)
         self._is_checked |= self._next is None
         if self._is_checked:
             return _SCAN_PAUSE_S

@@ -124,16 +124,22 @@ class LmdbRows:
         except (lmdb.Error, RowDamaged) as error:
             raise self.fail(error) from error
 
-    def read_slice(self, start: bytes, rows_max: int, bytes_max: int) -> tuple[list[Row], bytes | None]:
+    def read_slice(
+        self, start: bytes, rows_max: int, bytes_max: int, checks_header: bool = False
+    ) -> tuple[list[Row], bytes | None]:
         """Return a few rows from ``start`` on, and the next key if there is one.
 
-        Unlike :meth:`scan`, this checks each page, and so cannot crash at a bad one.  Raises RowDamaged.
+        Unlike :meth:`scan`, this checks each page, and so cannot crash at a bad one.  With ``checks_header``, it also
+        reads the list of free pages, which none of them may be in.  Raises RowDamaged.
         """
         self.check()
         rows: list[Row] = []
         size = 0
         try:
-            for row in Pages(self._file, self.has_checksums).scan(start):
+            pages = Pages(self._file, self.has_checksums)
+            if checks_header and not pages.check_header():
+                raise RowDamaged("its header does not fit its pages")
+            for row in pages.scan(start):
                 if len(rows) >= rows_max or size >= bytes_max:
                     return rows, row[0]
                 rows.append(row)
@@ -141,16 +147,6 @@ class LmdbRows:
         except (OSError, RowDamaged) as error:
             raise self.fail(error) from error
         return rows, None
-
-    def check_header(self) -> None:
-        """Raise RowDamaged if the file's header or its list of free pages is damaged."""
-        self.check()
-        try:
-            is_sound = Pages(self._file, self.has_checksums).check_header()
-        except (OSError, RowDamaged) as error:
-            raise self.fail(error) from error
-        if not is_sound:
-            raise self.fail(RowDamaged("its header does not fit its pages"))
 
     def apply(self, rows: Sequence[tuple[bytes, bytes | None]]) -> None:
         """Write rows in one transaction, deleting those whose value is None.  Rows in key order are written fastest."""

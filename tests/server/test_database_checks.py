@@ -33,6 +33,8 @@ OBJECTS = [1, *sorted(Random(0).sample(range(2, 1 << 62), 150))]
 NEVER_USED = (1 << 63) + 1
 MEMORY_BYTES = 256 << 20
 DISK_BYTES = 32 << 20
+ROOT_OF_A_SUBTREE = 184
+"""A seed with which the header names another live page as the root."""
 LOSSLESS = (
     "zeroed free list",
     "header: map size",
@@ -41,9 +43,8 @@ LOSSLESS = (
     "header: depth",
     "header: page count",
     "header: entries",
-    "leaf: row count",
+    "leaf: row count, lower",
     "leaf: flags",
-    "leaf: start",
     "leaf: a row's offset",
     "branch: a key",
 )
@@ -183,7 +184,7 @@ def test_the_sample_has_three_levels_and_large_values(sample):
 
 
 def test_each_kind_of_damage(sample, tmp_path, monkeypatch):
-    run_rounds(sample, tmp_path / "data", range(len(KINDS)), monkeypatch)
+    run_rounds(sample, tmp_path / "data", [*range(len(KINDS)), ROOT_OF_A_SUBTREE], monkeypatch)
 
 
 @pytest.mark.long
