@@ -64,12 +64,15 @@ class Survey:
     def _read(self, until_gap: bool = False) -> None:
         self.damaged: list[Row] = []
         """The rows with wrong checksums, as they are stored."""
+        self.lowest: dict[bytes, bytes] = {}
+        """Map from the stored key of each damaged row to the lowest key that it can have had."""
         self.gaps: list[tuple[bytes, bytes]] = []
         """The start and the stop of each key range that was lost with a page."""
         self.count = self._leaf_count = self._large_bytes = 0
         self._first_keys: list[bytes] = []
         self._leaves: list[int] = []
         start: bytes | None = None
+        following = b""
         for found in self.pages.walk():
             if isinstance(found, Gap):
                 start = found.start if start is None else min(start, found.start)
@@ -82,7 +85,10 @@ class Survey:
             self.count += len(found.rows) + len(found.damaged)
             self.damaged += found.damaged
             self._large_bytes += found.large_bytes
+            for (key, _), place in zip(found.damaged, found.places, strict=True):
+                self.lowest[key] = found.rows[place - 1][0] + b"\0" if place else following
             if found.rows:
+                following = found.rows[-1][0] + b"\0"
                 self._first_keys.append(found.rows[0][0])
                 self._leaves.append(found.number)
                 if start is not None:
@@ -127,9 +133,8 @@ class Replacement:
         lost, doubted = self._correct()
         self._corrected = sorted(self.changes.items())
         self._uncounted = self._count_missing()
-        self._gaps = self._narrowed_gaps()
-        lacks_own_rows = not all(map(_can_be_lost, lost)) or any(self._is_lost(*keys) for keys in _OWN_ROWS)
-        self.is_fatal = lacks_own_rows or survey.lacks_rows
+        self._gaps = self._narrowed_gaps() + [gap for key in lost if (gap := self._gap_at(key))]
+        self.is_fatal = survey.lacks_rows or any(self._is_lost(*keys) for keys in _OWN_ROWS)
         """True if a row is lost that belongs to no object, or to an unknown one."""
         owners = {area: key[1:] for key, value in self._of_kind(_GROUNDS) for area in _areas_in(value)}
         names = _objects_of(lost + doubted if can_repair else lost, owners)
@@ -200,6 +205,17 @@ class Replacement:
             ranges += unpack_ranges(self._get(_NOTE + LOST_RANGES) or b"")
             self.changes[_NOTE + LOST_RANGES] = pack_ranges(ranges)
         return names
+
+    def _gap_at(self, key: bytes) -> tuple[bytes, bytes] | None:
+        """Return the range that a lost row was in, unless its place and another row of its object bear out its key."""
+        start = self._survey.lowest[key]
+        stop, _ = next(self._survey.scan(start), (_BEYOND_KEYS, b""))
+        kind = key[:1]
+        if not _can_be_lost(key) or not start <= key < stop:
+            return start, stop
+        if kind in _DISPENSABLE or any(any(self._scan(*_rows_of(other + key[1:ID_END]))) for other in _OF_OBJECTS):
+            return None
+        return max(start, kind), min(stop, end_of(kind))
 
     def _count_missing(self) -> tuple[int, int] | None:
         """Return how many objects and how many tombstones are gone by the stored counts, or None without those."""

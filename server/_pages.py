@@ -69,6 +69,8 @@ class Leaf(NamedTuple):
     """The rows whose checksums are right, in order and without the checksums."""
     damaged: list[Row]
     """The other rows, as they are stored."""
+    places: list[int]
+    """For each damaged row, the number of sound rows before it."""
     large_bytes: int
     """The size of the values that have pages of their own."""
 
@@ -241,15 +243,17 @@ class Pages:
         stored = self._stored_rows(self._read(number))
         if stored is None:
             return None
-        damaged: list[Row] = []
+        wrong: list[int] = []
         rows = stored
         if self.has_checksums:
             rows = [(key, value[:-CHECKSUM_BYTES]) for key, value in stored if is_sound(key, value)]
             if len(rows) < len(stored):
-                damaged = [row for row in stored if not is_sound(*row)]
+                wrong = [at for at, row in enumerate(stored) if not is_sound(*row)]
+        damaged = [stored[at] for at in wrong]
+        places = [at - before for before, at in enumerate(wrong)]
         keys = [key for key, _ in rows]
         large_bytes = sum([len(value) for _, value in stored if 2 * len(value) > self.page_bytes])
-        return Leaf(number, rows, damaged, large_bytes) if all(map(lt, keys, keys[1:])) else None
+        return Leaf(number, rows, damaged, places, large_bytes) if all(map(lt, keys, keys[1:])) else None
 
     def _stored_rows(self, page: bytes) -> list[Row] | None:
         if _PAGE.unpack_from(page)[1] != _LEAF and not self._is_lenient:

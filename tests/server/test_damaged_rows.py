@@ -59,8 +59,8 @@ class Data:
     def check(self, store):
         """Require the right results for all objects that are not marked, and return the others."""
         for obj, right in zip(OBJECTS, self.right, strict=False):
-            assert obj in store.damaged or shown(store, obj) == right
-        if not store.damaged:
+            assert obj in store.damaged or store.is_unknown(obj) or shown(store, obj) == right
+        if not store.damaged and not store.lost_ranges():
             assert [read(store) for read in READS] == self.right
         return store.damaged
 
@@ -122,6 +122,8 @@ def test_a_row_that_cannot_be_corrected_marks_its_object(data, can_repair):
         is_of_nobody = key[:1] in b"cdz" or key.endswith(b"half")
         with data.opened(can_repair) as store:
             assert data.check(store) == (set() if is_of_nobody else {owner}), key
+            assert bool(store.lost_ranges()) == (key[:1] == PACKED), key  # No other row bears out its id.
+            store.forget_lost_ranges()
             store.erase_damaged(store.damaged_objects())
             counted = store.census()
             assert counted["live_objects"] + counted["dead_objects"] == len(store.roll(0, 99)[0])
@@ -133,8 +135,9 @@ def test_a_row_that_cannot_be_corrected_marks_its_object(data, can_repair):
 def test_a_key_that_was_cut_short_is_not_dropped_silently(data):
     key, stored = data.row(key_of(PACKED, RESTING))
     replace_rows(data.directory, [(key, None), (key[:-1], key[-1:] + stored[:-1])])
-    with pytest.raises(DataLost), data.opened(can_repair=True):
-        pass
+    with data.opened(can_repair=True) as store:
+        data.check(store)
+        assert store.is_unknown(RESTING)
 
 
 def test_a_row_that_was_written_again_is_not_replaced_by_its_hidden_predecessor(data):

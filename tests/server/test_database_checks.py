@@ -33,8 +33,8 @@ OBJECTS = [1, *sorted(Random(0).sample(range(2, 1 << 62), 150))]
 NEVER_USED = (1 << 63) + 1
 MEMORY_BYTES = 256 << 20
 DISK_BYTES = 32 << 20
-ROOT_OF_A_SUBTREE = 184
-"""A seed with which the header names another live page as the root."""
+RARE_SEEDS = (184, 640, 1265)
+"""Seeds that make a live page the root, cut a key short, and change an id without changing its place."""
 LOSSLESS = (
     "zeroed free list",
     "header: map size",
@@ -184,7 +184,7 @@ def test_the_sample_has_three_levels_and_large_values(sample):
 
 
 def test_each_kind_of_damage(sample, tmp_path, monkeypatch):
-    run_rounds(sample, tmp_path / "data", [*range(len(KINDS)), ROOT_OF_A_SUBTREE], monkeypatch)
+    run_rounds(sample, tmp_path / "data", [*range(len(KINDS)), *RARE_SEEDS], monkeypatch)
 
 
 @pytest.mark.long
