@@ -268,7 +268,9 @@ def test_rows_without_objects_or_checksums_are_kept_whole_or_refused(tmp_path, k
         with pytest.raises(DataLost):
             repair_structure(tmp_path)
         return
+    damaged = file.path.stat()
     repair_structure(tmp_path)
+    assert file.path.stat().st_ino != damaged.st_ino
     with closing(LmdbRows(tmp_path, "sync")) as table:
         assert list(table.scan(b"")) == rows
 

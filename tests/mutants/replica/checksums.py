@@ -139,7 +139,7 @@ def headers_believed() -> None:
 )
 def unchecked_start_unmarked() -> None:
     """A bad page crashes every start."""
-    returns(store._write_mark, None)
+    wrap(store._write_mark, lambda real, path, mode, boot: None if mode == "sync" else real(path, mode, boot))
 
 
 @mutant("a listing ends before a lost range", WHERE, f"{RANGES}::test_a_listing_claims_nothing_about_a_lost_range")
