@@ -1,5 +1,6 @@
 """Whatever happens to a database's pages, a store gives right results, knows what it lacks, or names the damage."""
 
+import faulthandler
 import multiprocessing
 import resource
 import shutil
@@ -105,6 +106,7 @@ def in_child(work, *arguments):
     """Run a function with little memory, disk and processor time, and return the exit code."""
 
     def limited():
+        faulthandler.disable()  # An abort is judged by the exit code.
         with open("/proc/self/statm") as sizes:
             held = int(sizes.read().split()[5]) * resource.getpagesize()
         limits = {resource.RLIMIT_DATA: held + MEMORY_BYTES, resource.RLIMIT_CPU: 60, resource.RLIMIT_CORE: 0}
