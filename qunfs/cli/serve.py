@@ -37,7 +37,7 @@ def serve(
 
     Exit codes: 0 stopped on request, 1 could not start or had to stop (one line says why), 2 wrong usage,
     3 (only under systemd) not restarted, because it cannot use its data,
-    or has died of the same signal five times in a row.
+    or has crashed or run out of memory five times in a row.
     """
     from qunfs.daemons.serve_process import ServeRequest, be_replica
     from qunfs.host.processes import SERVER_SET

@@ -2,13 +2,17 @@
 
 Nothing may be waiting for a replica's exit status, so it keeps the record itself, in ``DIR/run/server-I.life``.  The
 first line says that it runs, until it ends in an orderly way.  If it crashes, :mod:`faulthandler` appends the cause and
-the stacks.  A running replica without a process or such a report was killed.
+the stacks.  A running replica without a process or such a report was killed, unless the machine has restarted.
+
+Only a crash or a lack of memory says that the next start may fail too.  Operators kill sound servers, as often as they
+like, so no other signal counts towards giving up.
 """
 
 import faulthandler
 import json
 import logging
 import os
+import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -25,7 +29,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("qunfs.server")
 
-KILLED: Final = "Killed"
+OUT_OF_MEMORY: Final = "Killed, probably for lack of memory"
 SOON_S: Final = 600.0
 """A death after a longer run has nothing to do with the start, and counts as the first."""
 DEATHS_MAX: Final = 5
@@ -35,6 +39,9 @@ GIVEN_UP: Final = 3
 _LINE_BYTES: Final = 256
 """The first line has a fixed length, so that it can be overwritten on a full disk."""
 _FATAL: Final = "Fatal Python error: "
+_CRASHES: Final = (signal.SIGABRT, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV)
+_BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")
+_VMSTAT: Final = Path("/proc/vmstat")
 
 
 class _Stage(StrEnum):
@@ -53,6 +60,9 @@ class _Life:
     stage: str
     deaths: int = 0
     cause: str = ""
+    boot: str = ""
+    oom_kills: int = 0
+    """The result of :func:`oom_kills` when this process started."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +80,26 @@ class Death:
     def __str__(self) -> str:
         often = f" {self.times} times in a row" if self.times > 1 else ""
         return f"it died of a signal ({self.cause}){often}"
+
+
+def oom_kills() -> int:
+    """Return how many processes the kernel has killed for lack of memory since it booted, or 0 if it does not tell."""
+    with suppress(OSError, KeyError, ValueError):
+        return int(dict(line.split() for line in _VMSTAT.read_text().splitlines())["oom_kill"])
+    return 0
+
+
+def _boot() -> str:
+    with suppress(OSError):
+        return _BOOT_ID.read_text().strip()
+    return ""
+
+
+def fault_of(code: int, oom_kills_at_start: int) -> str | None:
+    """Return the cause of a child's return code if that is a crash or a lack of memory, and otherwise None."""
+    if code == -signal.SIGKILL and oom_kills() > oom_kills_at_start:
+        return OUT_OF_MEMORY
+    return signal.strsignal(-code) if -code in _CRASHES else None
 
 
 def record_of(cluster: "Cluster", server: int) -> Path:
@@ -91,14 +121,21 @@ def _death_in(life: _Life, report: str, written_at: float) -> Death | None:
         return None
     if life.stage == _Stage.GIVEN_UP:
         return Death(life.cause, life.deaths, True, life.pid, report, is_given_up=True)
-    cause = report.partition("\n")[0].removeprefix(_FATAL)[:40] or KILLED
-    # A kill leaves no time of death.  Operators also kill sound servers, so it takes more of those to mean anything.
-    is_plain_kill = cause == KILLED and life.stage == _Stage.SERVING
-    died_at = time.time() if is_plain_kill else written_at
+    cause = report.partition("\n")[0].removeprefix(_FATAL)[:40]
+    died_at = written_at
+    if not cause:
+        if life.boot != _boot():
+            return None
+        if oom_kills() <= life.oom_kills:
+            # A replica does not handle SIGTERM before its store is open.
+            return Death("Killed" if life.stage == _Stage.SERVING else "Killed or Terminated", 1, False, life.pid)
+        cause = OUT_OF_MEMORY
+        if life.stage == _Stage.SERVING:  # A kill leaves no time of death.
+            died_at = time.time()
     times = 1
     if cause == life.cause and died_at - life.since < SOON_S:
         times += life.deaths
-    return Death(cause, times, times >= (DEATHS_MAX if is_plain_kill else 2), life.pid, report)
+    return Death(cause, times, times > 1, life.pid, report)
 
 
 def give_up(cluster: "Cluster", server: int) -> Death | None:
@@ -115,7 +152,7 @@ def give_up(cluster: "Cluster", server: int) -> Death | None:
 @contextmanager
 def watched(cluster: "Cluster", server: int) -> Iterator[Callable[[], None]]:
     """Record this process as a replica's within the block.  Yield a function to call once its store is open."""
-    life = _Life(os.getpid(), time.time(), _Stage.STARTING)
+    life = _Life(os.getpid(), time.time(), _Stage.STARTING, boot=_boot(), oom_kills=oom_kills())
     if death := last_death(cluster, server):
         log.warning("server %d starts again after %s", server, death)
         if death.stacks:

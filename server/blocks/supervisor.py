@@ -30,7 +30,7 @@ _PR_SET_PDEATHSIG: Final = 1
 
 
 class Supervisor:
-    """A thread that runs a block server process and restarts it when it exits, unless it keeps dying of a signal."""
+    """A thread that runs a block server process and restarts it when it exits, unless it keeps crashing."""
 
     def __init__(self, cluster: Cluster, server: int, durability: str, line: socket.socket | None = None) -> None:
         """Start the block server.  ``line`` becomes its standard input, over which its metrics are requested."""
@@ -59,17 +59,18 @@ class Supervisor:
 
     def _watch(self) -> None:
         pause_s = _PAUSE_FIRST_S / 2
-        like_deaths = last_code = 0
+        like_deaths = 0
+        last_fault = None
         while True:
             began = time.monotonic()
+            oom_kills = deaths.oom_kills()
             code = self._child.wait()
             ran_s = time.monotonic() - began
-            # Operators also kill sound servers, so only a kill just after the start counts.
-            is_soon = ran_s < (_PAUSE_MAX_S if code == -signal.SIGKILL else deaths.SOON_S)
-            like_deaths = like_deaths + 1 if is_soon and code == last_code else 1
-            last_code = code
-            if code < 0 and like_deaths >= deaths.DEATHS_MAX and not self._stopping.is_set():
-                self._give_up(signal.strsignal(-code) or str(-code))
+            fault = deaths.fault_of(code, oom_kills)
+            like_deaths = like_deaths + 1 if ran_s < deaths.SOON_S and fault == last_fault else 1
+            last_fault = fault
+            if fault and like_deaths >= deaths.DEATHS_MAX and not self._stopping.is_set():
+                self._give_up(fault)
             has_failed_at_once = code > 0 and ran_s < _PAUSE_MAX_S
             pause_s = min(_PAUSE_MAX_S, 2 * pause_s) if has_failed_at_once else _PAUSE_FIRST_S
             self._stopping.wait(pause_s)
@@ -81,6 +82,7 @@ class Supervisor:
                     self._child = self._start()
                 except OSError as error:
                     log.error("block server %d cannot be started: %s", self._server, error)
+                    last_fault = None  # The next wait reports the old child's death again.
 
     def _give_up(self, cause: str) -> None:
         """Record why the block server is not restarted, and wait until a command deletes that record."""

@@ -1,5 +1,6 @@
 """Deaths by a signal: the record, the advice, and the end of restarts."""
 
+import itertools
 import os
 import resource
 import signal
@@ -30,7 +31,15 @@ def made(tmp_path):
     return made
 
 
-def live(made, end=None, serves=True):
+@pytest.fixture(autouse=True)
+def kernel(tmp_path, monkeypatch):
+    """Replace the kernel's count of kills for lack of memory, and its boot id."""
+    for name, text in (("_VMSTAT", "pgfault 7\noom_kill 3\n"), ("_BOOT_ID", "first\n")):
+        monkeypatch.setattr(deaths, name, tmp_path / name)
+        (tmp_path / name).write_text(text)
+
+
+def live(made, end=None, serves=True, by_operator=False):
     """Run a process that keeps a replica's record, and ends with a signal, or in order."""
     if (pid := os.fork()) == 0:
         try:
@@ -44,6 +53,8 @@ def live(made, end=None, serves=True):
         finally:
             os._exit(0)
     assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == -(end or 0)
+    if end == signal.SIGKILL and not by_operator:
+        deaths._VMSTAT.write_text(f"oom_kill {deaths.oom_kills() + 1}\n")
 
 
 def advises_up(made):
@@ -53,10 +64,12 @@ def advises_up(made):
     return Do.UP in actions_of(down._steps)
 
 
-@pytest.mark.parametrize(("end", "serves"), [*((one, True) for one in CRASHES), (signal.SIGKILL, False)])
+@pytest.mark.parametrize(
+    ("end", "serves"), [*((one, True) for one in CRASHES), (signal.SIGKILL, False), (signal.SIGKILL, True)]
+)
 def test_up_is_advised_after_one_death_but_not_after_two(made, end, serves):
     live(made, end, serves)
-    assert deaths.last_death(made, 0).cause == signal.strsignal(end)
+    assert deaths.last_death(made, 0).cause.startswith(signal.strsignal(end))
     assert advises_up(made)
     live(made, end, serves)
     assert not advises_up(made)
@@ -65,10 +78,26 @@ def test_up_is_advised_after_one_death_but_not_after_two(made, end, serves):
     assert advises_up(made)
 
 
-def test_plain_kills_and_unlike_deaths_are_no_reason_to_rebuild(made):
-    for end in (signal.SIGKILL, signal.SIGKILL, signal.SIGABRT, signal.SIGKILL):
+def test_unlike_deaths_are_no_reason_to_rebuild(made):
+    for end in (signal.SIGBUS, signal.SIGKILL, signal.SIGABRT, signal.SIGKILL):
         live(made, end)
         assert advises_up(made)
+
+
+@pytest.mark.parametrize(("end", "serves"), [(signal.SIGKILL, True), (signal.SIGKILL, False), (signal.SIGTERM, False)])
+def test_signals_from_the_operator_never_end_the_restarts(made, end, serves):
+    for _ in range(deaths.DEATHS_MAX + 1):
+        live(made, end, serves, by_operator=True)
+        assert deaths.give_up(made, 0) is None
+    assert deaths.last_death(made, 0) is not None
+    assert advises_up(made)
+
+
+@pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGABRT])
+def test_after_a_reboot_only_a_crash_is_known_as_a_death(made, end):
+    live(made, end)
+    deaths._BOOT_ID.write_text("second\n")
+    assert (deaths.last_death(made, 0) is None) == (end == signal.SIGKILL)
 
 
 def test_a_crash_after_a_long_run_counts_as_the_first(made):
@@ -90,12 +119,34 @@ def test_automatic_restarts_end_and_the_next_start_is_tried(made, end):
     assert deaths.give_up(made, 0) is not None
 
 
-def test_a_block_server_that_keeps_dying_is_restarted_only_on_request(made, tmp_path, monkeypatch):
-    starts = tmp_path / "starts"
-    code = f"import os; open({str(starts)!r}, 'ab', 0).write(b'x'); os.kill(os.getpid(), 9)"
+def supervise(made, monkeypatch, starts, end):
+    """Return the supervisor of a program that adds a byte to ``starts``, and ends with a signal."""
+    starts.touch()
+    code = (
+        "import resource, signal; resource.setrlimit(resource.RLIMIT_CORE, (0, 0)); "
+        f"open({str(starts)!r}, 'ab', 0).write(b'x'); signal.raise_signal({int(end)})"
+    )
     monkeypatch.setattr(supervisor, "python_command", lambda _: [sys.executable, "-S", "-c", code])
     monkeypatch.setattr(supervisor, "_PAUSE_FIRST_S", 0.01)
-    running = supervisor.Supervisor(made, 0, "async")
+    return supervisor.Supervisor(made, 0, "async")
+
+
+@pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGTERM])
+def test_a_block_server_is_restarted_however_often_the_operator_kills_it(made, tmp_path, monkeypatch, end):
+    starts = tmp_path / "starts"
+    running = supervise(made, monkeypatch, starts, end)
+    try:
+        eventually(lambda: starts.stat().st_size > deaths.DEATHS_MAX)
+        assert deaths.death_of_blocks(made, 0) is None
+    finally:
+        running.stop()
+
+
+@pytest.mark.parametrize("end", [signal.SIGABRT, signal.SIGKILL])
+def test_a_block_server_that_keeps_dying_is_restarted_only_on_request(made, tmp_path, monkeypatch, end):
+    starts = tmp_path / "starts"
+    monkeypatch.setattr(deaths, "oom_kills", itertools.count().__next__)
+    running = supervise(made, monkeypatch, starts, end)
     try:
         eventually(lambda: deaths.death_of_blocks(made, 0))
         assert starts.stat().st_size == deaths.DEATHS_MAX

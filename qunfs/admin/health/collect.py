@@ -185,7 +185,7 @@ def _inspect_deaths(view: ClusterView) -> None:
         if row["pid"] and (death := deaths.death_of_blocks(cluster, server)):
             view.deaths_of_blocks[server] = death
         if row["state"] == NOT_RUNNING and (death := deaths.last_death(cluster, server)):
-            if death.is_chronic and death.cause != deaths.KILLED:
+            if death.is_chronic and death.cause != deaths.OUT_OF_MEMORY:
                 if not _is_unchanged_since(cluster.data_directory(server), deaths.record_of(cluster, server)):
                     continue
                 view.unreadable[server] = str(death)

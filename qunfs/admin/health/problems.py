@@ -12,8 +12,8 @@ from qunfs.admin.health.codes import CRITICAL, UNKNOWN, WARNING, Code, Problem, 
 from qunfs.admin.health.replicas import ClusterStatus
 from qunfs.admin.health.view import ClusterView, ResizeStage, level_of
 from qunfs.base._steps import OR, Do, Step, Steps, note
-from qunfs.base.formatting import counted, named, size
-from qunfs.host.deaths import KILLED, Death
+from qunfs.base.formatting import counted, named, quoted, size
+from qunfs.host.deaths import OUT_OF_MEMORY, Death
 from qunfs.host.mounts import EXPIRED, REFUSED
 from qunfs.maintenance.snapshots.schedule import is_last_expiring, is_missed
 from qunfs.maintenance.upkeep import _missing_blocks
@@ -155,8 +155,8 @@ def _after_death(death: Death) -> Steps:
     """Return the remedy for a replica that a signal has ended."""
     if not death.is_chronic:
         return note(str(death)), Step(Do.UP, "start what does not run:")
-    if death.cause == KILLED:
-        return note(str(death)), note("give it more memory, or end what kills it, before you start it again")
+    if death.cause == OUT_OF_MEMORY:
+        return note(str(death)), note("give it more memory before you start it again")
     checks = note("see its log, and check its disk, free space and memory")
     return note(str(death)), checks, Step(Do.FROM_NOTHING, condition="its data is the cause")
 
@@ -165,8 +165,9 @@ def _after_deaths_of_blocks(view: ClusterView, server: int, death: Death) -> Ste
     """Return the remedy for a block server that is no longer restarted."""
     steps = [note(str(death)), note("see its replica's log, and check its disk, free space and memory")]
     others_are_whole = all(one.is_up and not one.losses for other, one in view.blocks.items() if other != server)
-    if death.cause != KILLED and copies(view.cluster.quorums) > 1 and others_are_whole:
-        steps.append(note(f"move the files in {view.cluster.blocks_directory(server)} elsewhere", "they are the cause"))
+    if death.cause != OUT_OF_MEMORY and copies(view.cluster.quorums) > 1 and others_are_whole:
+        folder = quoted(view.cluster.blocks_directory(server))
+        steps.append(note(f"move everything in {folder} to another folder", "its files are the cause"))
     return (*steps, Step(Do.UP, "when the cause is gone:"))
 
 

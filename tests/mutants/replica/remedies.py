@@ -190,3 +190,13 @@ def the_log_decides_the_advice() -> None:
 def restarts_never_end() -> None:
     """A replica that crashes at each start is restarted by systemd without end."""
     returns(deaths.give_up, None)
+
+
+@mutant(
+    "the operator's kills never end a server's restarts",
+    "docs/reference/troubleshooting.md, a server takes no part",
+    "tests/host/test_deaths.py::test_a_block_server_is_restarted_however_often_the_operator_kills_it",
+)
+def every_signal_counts() -> None:
+    """A sound block server stays down after its fifth ``kill -9``."""
+    returns(deaths.fault_of, deaths.OUT_OF_MEMORY)
