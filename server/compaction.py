@@ -2,6 +2,7 @@
 
 import logging
 import math
+import shutil
 import time
 from collections.abc import Callable
 from typing import Any, Final
@@ -47,6 +48,8 @@ class CompactionScheduler:
         self._wasteful_since = math.inf
         self._rewrites = 0
         self._failure = ""
+        self._lacked_room = False
+        """Whether the last failure left too little free space to add checksums."""
         self._converts_at = -math.inf
 
     def ask(self) -> None:
@@ -109,7 +112,8 @@ class CompactionScheduler:
             fields["conversion_bytes"] = needed
         if self.is_wanted:
             fields["rewriting"] = 0 if self._rewrite is None else int(100 * self._rewrite.progress())
-        if self._failure:
+        # Once the operator has freed the space, the shortage is no cause to report until the next attempt.
+        if self._failure and not (self._lacked_room and self._has_room_to_convert()):
             fields["rewrite_failure"] = self._failure
         return fields
 
@@ -125,6 +129,12 @@ class CompactionScheduler:
         table = self._store.disk.table
         return 0 if table.has_checksums else _free_bytes_needed(table, True)
 
+    def _has_room_to_convert(self) -> bool:
+        try:
+            return shutil.disk_usage(self._store.directory).free >= self._conversion_bytes()
+        except OSError:
+            return False
+
     def _finish(self) -> None:
         table = self._store.disk.table
         self._rewrites += 1
@@ -137,4 +147,5 @@ class CompactionScheduler:
         self._failure = why
         self._converts_at = self._clock() + _RETRY_S * (1 + self._server / self._n)
         self.close()
+        self._lacked_room = not self._has_room_to_convert()
         log.warning("server %d could not rewrite its database, but keeps serving: %s", self._server, why)

@@ -102,6 +102,16 @@ def test_a_rewrite_makes_way_for_the_database_in_use(replica, tmp_path):
     assert "filled up" in replica.compaction.status()["rewrite_failure"]
 
 
+def test_a_conversion_that_fails_with_enough_space_is_told(tmp_path):
+    replica = Replica(tmp_path, checksums=False)
+    (tmp_path / FOLDER).symlink_to("elsewhere")
+    assert not replica.runs(10)
+    assert "rewrite_failure" in replica.compaction.status()
+    (tmp_path / FOLDER).unlink()
+    assert len(replica.runs(120)) == 1
+    replica.store.close()
+
+
 def test_checksums_are_added_once_there_is_space(tmp_path, monkeypatch):
     replica = Replica(tmp_path, checksums=False)
     replica.holds(3)
@@ -111,6 +121,7 @@ def test_checksums_are_added_once_there_is_space(tmp_path, monkeypatch):
     assert not replica.runs(10)
     assert "rewrite_failure" in compaction.status()
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage._replace(free=needed))
+    assert "rewrite_failure" not in compaction.status()
     assert not replica.runs(50)
     assert len(replica.runs(PATIENCE_S)) == 1
     assert (table.has_checksums, compaction.status()) == (True, {"rewrites": 1})
