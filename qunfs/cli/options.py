@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import typer
 
 from qunfs.base.quantities import parse_duration, parse_mebibytes
-from qunfs.net.host_port import AddressError, parse_ip
+from qunfs.net.host_port import AddressError, parse_host
 from qunfs.protocol.model.errors import LocalError
 
 
@@ -142,15 +142,19 @@ MetricsAddress = Annotated[
 def listen_on(address: str | None) -> None:
     """Set the listen address for this process and its children, through the environment.
 
-    Raise ``typer.BadParameter`` if it is not an IP address, and AddressError if the inherited one is mistyped.
+    Raise ``typer.BadParameter`` if it is mistyped, and AddressError if the inherited one is.
     """
     from qunfs.cluster.model import LISTEN, listen_override
+    from qunfs.net.addresses import look_up
 
     if address is None:
         listen_override()
         return
     try:
-        os.environ[LISTEN] = parse_ip(address.strip())
-    except AddressError as error:
-        why = f"{error}; give an IP address such as 0.0.0.0 or ::, and no port; cluster.toml has the ports"
+        host = parse_host(address.strip())
+        look_up(host, 0)  # A mistyped IP address may be a well-formed name.
+    except (AddressError, OSError) as error:
+        cause = f"{address!r}: {error.strerror}" if isinstance(error, OSError) else error
+        why = f"{cause}; give an address such as 0.0.0.0 or ::, and no port; cluster.toml has the ports"
         raise typer.BadParameter(why, param_hint="--listen") from None
+    os.environ[LISTEN] = host

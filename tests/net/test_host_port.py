@@ -1,10 +1,13 @@
 """Typed addresses are read strictly, and printed so that they can be typed again."""
 
+import socket
+
 import pytest
 
 from qunfs import cluster
+from qunfs.cli.options import listen_on
 from qunfs.cluster import config_updates
-from qunfs.cluster.model import LISTEN
+from qunfs.cluster.model import LISTEN, listen_override
 from qunfs.net.host_port import AddressError, format_address, parse_address
 from qunfs.protocol.model.errors import LocalError
 from tests.support.commands import here
@@ -80,6 +83,24 @@ def test_the_environment_is_parsed_too(tmp_path, monkeypatch):
     monkeypatch.setenv(LISTEN, "127.0.0.010")
     with pytest.raises(AddressError):
         made.listen_host(0)
+
+
+@pytest.mark.parametrize("typed", ["LocalHost", "[::]", "::", " 0.0.0.0"])
+def test_the_listen_option_takes_what_its_variable_takes(monkeypatch, typed):
+    """Suggested commands repeat the variable as the option."""
+    monkeypatch.setenv(LISTEN, typed)
+    inherited = listen_override()
+    listen_on(typed)
+    assert listen_override() == inherited
+
+
+def test_the_listen_option_refuses_an_unknown_name(tmp_path, monkeypatch):
+    def unknown(*_):
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    cluster.create(tmp_path / "c", b=0)
+    monkeypatch.setattr("qunfs.net.addresses.look_up", unknown)
+    assert here("up", str(tmp_path / "c"), "--listen", "0.0.0.O")[0] == 2
 
 
 @pytest.mark.parametrize("option", [("--listen", "[::1"), ("--listen", "::1]"), ("--metrics", "127.0.0.010:9470")])
