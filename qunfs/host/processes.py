@@ -446,17 +446,21 @@ def _claim_pid_file(cluster: "Cluster", server: int, pid: int) -> int:
         running = replica_pid(cluster, server)
         if running is not None and running != pid:
             return running
-        try:
-            _replace_pid_file(path, pid)
-        # The disk may be full.  The previous run's file can still be overwritten in place.
-        except OSError:
-            if not path.exists():
-                if not _spare_of(path).exists():
-                    raise
-                _spare_of(path).rename(path)
-            with path.open("r+b", buffering=0) as file:
-                file.write(f"{pid}\n".encode().ljust(_PID_BYTES, b"\n"))
+        write_pid_file(path, pid)
     return pid
+
+
+def write_pid_file(path: Path, pid: int) -> None:
+    """Write a pid file.  On a full disk, overwrite the previous run's file in place.  Raises OSError."""
+    try:
+        _replace_pid_file(path, pid)
+    except OSError:
+        if not path.exists():
+            if not _spare_of(path).exists():
+                raise
+            _spare_of(path).rename(path)
+        with path.open("r+b", buffering=0) as file:
+            file.write(f"{pid}\n".encode().ljust(_PID_BYTES, b"\n"))
 
 
 def _replace_pid_file(path: Path, pid: int) -> None:

@@ -13,7 +13,7 @@ from qunfs.base import malloc_tuning
 from qunfs.base._causes import BLOCK_SERVER_STOPS
 from qunfs.base.system_errors import explained, process_remedy
 from qunfs.cluster import Cluster
-from qunfs.host import directory_tracking, disks, metrics_channel
+from qunfs.host import directory_tracking, disks, metrics_channel, processes
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.server.blocks import database, folder, index, priority
@@ -118,8 +118,7 @@ def _lock(directory: Path) -> None:
 
 
 def _write_pid_file(path: Path) -> None:
-    """Write the pid file.  It is overwritten in place, which works even on a full disk."""
+    """Write the pid file, if the disk allows.  The server is of use without it."""
     with contextlib.suppress(OSError):
         path.parent.mkdir(exist_ok=True)
-        with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o644), "w") as file:
-            file.write(f"{os.getpid():<7}\n")
+        processes.write_pid_file(path, os.getpid())

@@ -1,12 +1,13 @@
 """A block store on real file systems that free space differently."""
 
+import os
 import shutil
 import subprocess
 
 import pytest
 
 from qunfs.net.blocks.messages import Overdraft, Status
-from qunfs.server.blocks import log
+from qunfs.server.blocks import log, process
 from tests.server.blocks.stores import fill, now, opened, spoil
 from tests.support import disks
 from tests.support.block_samples import blocks_of
@@ -89,3 +90,14 @@ def test_a_segment_with_shared_extents_is_copied_once_also_on_a_full_disk(direct
     store = opened(directory, store)
     assert (list(map(store.get, kept[::2])), store.condition().losses) == (list(map(blocks.get, kept[::2])), 0)
     store.close()
+
+
+@pytest.mark.parametrize("kind", ["btrfs"])
+def test_the_pid_file_is_written_on_a_full_disk(directory, monkeypatch):
+    path = directory.parent / "run" / "blocks-0.pid"
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "getpid", lambda: 4_194_303)
+        process._write_pid_file(path)
+    disks.fill_for_good(directory.parent)
+    process._write_pid_file(path)
+    assert int(path.read_text()) == os.getpid()
