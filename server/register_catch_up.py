@@ -58,7 +58,7 @@ class RegisterCatchUp:
     def status(self, now: float) -> dict[str, str]:
         """Return the status field of a server that lacks registers, or nothing."""
         if self._registers.is_failing(now):
-            return {"lacks_registers": "failing"}
+            return {"lacks_registers": "log damaged" if self._registers.has_damaged_log else "failing"}
         return {"lacks_registers": "copying"} if self._is_behind or not self._registers.is_whole else {}
 
     def check_files(self) -> None:

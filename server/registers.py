@@ -16,7 +16,7 @@ from qunfs.cluster import Cluster
 from qunfs.cluster.register_rights import OWN_PREFIXES, RegisterRights
 from qunfs.net.connection import Connection
 from qunfs.net.tls import Peer
-from qunfs.protocol.model.errors import MalformedMessage, StorageError
+from qunfs.protocol.model.errors import MalformedMessage, NewestLost, StorageError
 from qunfs.protocol.replica.admission import Rights
 from qunfs.registers.listing import Coverage, Entry
 from qunfs.registers.messages import (
@@ -72,6 +72,8 @@ class RegisterService:
         """False while this server may lack registers.  It then ignores clients, which ask others and again."""
         self.coverage: Coverage | None = None
         """The peers whose registers were copied after a loss, if some are yet to be heard."""
+        self.has_damaged_log = False
+        """True if the last failure was of a log that :meth:`accept_loss` would cut off."""
         self.on_open: Callable[[], None] | None = None
         self._cluster = cluster
         self._rights = RegisterRights(cluster)
@@ -298,6 +300,7 @@ class RegisterService:
         """Close the files after a storage error and drop the queued replies.  Clients retry and get OUT_OF_ORDER."""
         log.error("the registers in %s are unavailable, but the file system keeps running: %s", self._directory, error)
         self._replies, self._reopen_at = [], now + REOPEN_S
+        self.has_damaged_log = isinstance(error, NewestLost)
         self._close_files()
 
     def _close_files(self) -> None:

@@ -122,7 +122,7 @@ async def await_ready(
         elif status.is_ready and not status.count("damaged_objects"):
             if status.lacks_registers is None:
                 return rebuilt, litter.by_client()
-            if status.lacks_registers == "failing":
+            if status.lacks_registers != "copying":
                 raise LocalError(f"server {server} {lack_of_registers(status)}")
             heard = trio.current_time()
             show(f"server {server} {lack_of_registers(status)}")

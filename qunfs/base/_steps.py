@@ -26,6 +26,7 @@ class Do(Enum):
     SHOW_USAGE = "du -ahx {argument} | sort -h | tail", True
     UP = "qunfs up {directory}"
     ACCEPT_LOSS = "qunfs up {directory} --accept-loss"
+    STOP_AND_ACCEPT_LOSS = "qunfs down {directory} && qunfs up {directory} --accept-loss"
     ACCEPT_LOST_NAMESPACE = "qunfs accept-loss {directory}"
     REBUILD = "qunfs rebuild {directory} --server {server}"
     FROM_NOTHING = "qunfs rebuild {directory} --server {server} --from-nothing"

@@ -10,8 +10,11 @@ import pytest
 from qunfs import cluster
 from qunfs.protocol.model.errors import NewestLost
 from qunfs.protocol.model.history import ZERO
+from qunfs.protocol.store.interface import MemoryRows
+from qunfs.protocol.store.versions import VersionStore
 from qunfs.server.disk_rows import DiskRows
 from qunfs.server.read_only import open_read_only
+from qunfs.server.register_catch_up import RegisterCatchUp
 from qunfs.server.registers import REOPEN_S, RegisterService
 from qunfs.server.store import ACCEPTED_LOSS, open_store
 from tests.support import disks
@@ -161,6 +164,8 @@ def test_registers_fail_until_the_loss_is_accepted(tmp_path):
     with closing(RegisterService(made, 0, "sync")) as service:
         service.has_users(0.0)
         assert service.is_failing(0.0)
+        catch_up = RegisterCatchUp(made, 0, VersionStore(MemoryRows(), {}), service)
+        assert catch_up.status(0.0) == {"lacks_registers": "log damaged"}
         service.accept_loss(REOPEN_S)
         assert not service.is_failing(REOPEN_S)
     with closing(KeptRows(directory, "sync")) as rows:

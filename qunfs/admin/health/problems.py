@@ -33,6 +33,8 @@ _GROWTH_MARGIN: Final = 4
 _SNAPSHOT_SHARE: Final = 0.05
 """Share of a block server's disk that snapshots alone must hold to be blamed.  Dropping them cannot be undone."""
 _CANNOT_FINISH: Final = (note("it cannot finish"), Step(Do.SALVAGE, "stop the servers, and run:"))
+_COPY_REGISTERS: Final = (note("move its data/registers away, and it copies them from the others"),)
+_CUT_REGISTERS_LOG: Final = (Step(Do.STOP_AND_ACCEPT_LOSS, "to give up their newest writes:"),)
 _WAITS_TO_CONVERT: Final = "waits for free space to add checksums to its database"
 _CANNOT_CONVERT: Final = "could not add checksums to its database"
 _UNACKNOWLEDGED: Final = "serves, but too few others have noted how recent its data is"
@@ -223,6 +225,8 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
             "goes by a fork of this machine's cluster.toml": (Code.CONFIG_FORKED, server in forks, ""),
         }
         remedies: dict[Code, Steps] = {Code.REPLICA_REBUILDING: _CANNOT_FINISH if server in stuck else ()}
+        if replica.lacks_registers == "log damaged":
+            remedies[Code.REGISTERS_MISSING] = _COPY_REGISTERS if view.cluster.t else _CUT_REGISTERS_LOG
         for text, (code, applies, detail) in rules.items():
             if applies:
                 one = _about(code, "replica", server, text, steps=remedies.get(code, ()))

@@ -243,6 +243,8 @@ def lack_of_registers(status: ReplicaStatus) -> str:
     """Return a phrase for a replica that lacks registers."""
     if status.lacks_registers == "failing":
         return "cannot store its registers: free space, or move a damaged data/registers away"
+    if status.lacks_registers == "log damaged":
+        return "cannot use its registers, because their log is damaged"
     return "is copying registers from the others"
 
 

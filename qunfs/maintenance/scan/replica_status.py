@@ -46,8 +46,9 @@ class ReplicaStatus:
         self.is_starting = not (self.is_ready or self.is_rebuilding)
         self.lacks_data = next((why for why in ("empty", "older") if why == told.get("lacks_data")), None)
         """Why the replica waits for its disk: its data directory is "empty", or an "older" copy.  Otherwise None."""
-        self.lacks_registers = next((why for why in ("copying", "failing") if why == told.get("lacks_registers")), None)
-        """Whether the replica is "copying" registers that it lacks, or its storage for them is "failing", or None."""
+        reasons = ("copying", "failing", "log damaged")
+        self.lacks_registers = next((why for why in reasons if why == told.get("lacks_registers")), None)
+        """Why the replica lacks registers, or None.  "failing" is any fault of their storage but a damaged log."""
         self.has_deleted_files = told.get("files_deleted") is True
         """True if the replica's database or log was deleted while it runs, so that a restart loses its data."""
         self.is_unnoted = told.get("unnoted") is True

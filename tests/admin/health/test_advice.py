@@ -125,3 +125,10 @@ def test_a_rebuild_from_nothing_is_advised_only_if_it_would_be_accepted(made, mo
 def test_a_loss_is_accepted_only_after_a_power_cut(made, fault):
     found = advised(view_with(made, {1: fault, 2: fault}))
     assert any(one.remedy.endswith("--accept-loss") for one in found) == (fault == "power cut")
+
+
+@pytest.mark.parametrize(("b", "action"), [(0, Do.STOP_AND_ACCEPT_LOSS), (1, Do.OTHER)])
+def test_registers_with_a_damaged_log_are_kept_if_no_other_server_has_them(tmp_path, b, action):
+    view = view_of(cluster.create(tmp_path, b=b, clients=1), {0: {"lacks_registers": "log damaged"}})
+    (found,) = (one for one in advised(view) if one.code is Code.REGISTERS_MISSING)
+    assert [step.action for step in found._steps] == [action]
