@@ -84,7 +84,7 @@ class Verification(NamedTuple):
     name: bytes
     """The last name that it has reached."""
     began_ns: int
-    """The run time at which it began, or 0 if that is unknown."""
+    """A run time that no PUT before its start exceeds, or 0 if that is unknown."""
     noticed_ns: int
     """The date at which it began, or 0 once a scrub that began later has ended."""
 
@@ -116,6 +116,10 @@ class Index:
         if any(entry.record.name <= after for entry in entries):
             raise DamagedDatabase("its rows are out of order")
         return entries
+
+    def latest_put_ns(self) -> int:
+        """Return the highest time of a PUT, or 0.  This reads the whole index."""
+        return self._db.execute("SELECT max(put_ns) FROM blocks").fetchone()[0] or 0
 
     def owners(self) -> list[tuple[int, int, int]]:
         """Return the client number, block count and bytes on disk of each client that blocks are charged to."""

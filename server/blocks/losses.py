@@ -102,7 +102,9 @@ class LostDataRecord:
 
     def _verify_all(self, damaged: bytes, where: Path, run_ns: int) -> None:
         _report(f"a block in {where} is damaged, so all are being verified", logging.ERROR)
-        self.verification = Verification(b"", run_ns, self._clock())
+        # An earlier release, if the server went back to one, has stored dates, which are ahead of the run clock.
+        began_ns = max(run_ns, self._index.latest_put_ns())
+        self.verification = Verification(b"", began_ns, self._clock())
         self._set(damaged, self.verification.noticed_ns)
         self._save()
 

@@ -38,6 +38,12 @@ def known_damage_is_news() -> None:
     returns(BlockStore._is_here, True, inside=BlockStore._note_damaged)
 
 
+@mutant("every earlier put counts", RULES, f"{TESTS}blocks_that_an_earlier_release_has_dated_ahead_are_verified")
+def dates_are_taken_for_new_puts() -> None:
+    """The blocks that were put after going back to an earlier release are never read."""
+    returns(Index.latest_put_ns, 0)
+
+
 @mutant("a gap in the log is a loss", RULES, f"{TESTS}damage_to_blocks_that_were_not_indexed_yet_starts_it_once")
 def gaps_are_torn_ends() -> None:
     """The newest blocks vanish unnoticed."""

@@ -146,6 +146,17 @@ def test_a_damaged_block_that_an_earlier_release_has_noted_starts_it(store, tmp_
     assert (list(filter(store.has, NAMES)), store.condition().losses) == (SOUND, 5)
 
 
+def test_blocks_that_an_earlier_release_has_dated_ahead_are_verified(store, tmp_path):
+    store.close()
+    with closing(sqlite3.connect(tmp_path / "index.db")) as db, db:
+        db.execute("UPDATE blocks SET put_ns = put_ns + 1000000")
+    store = opened(tmp_path)
+    store.get(NAMES[0])
+    assert not any(map(store.has, NAMES))
+    verify(store)
+    assert (list(filter(store.has, NAMES)), store.condition().losses) == (SOUND, 5)
+
+
 def test_a_stored_verification_goes_on(tmp_path):
     """The archive is of ``store``, after six steps."""
     with tarfile.open(Path(__file__).with_name("verification.tar.xz")) as archive:
