@@ -136,7 +136,7 @@ def test_a_block_server_is_restarted_however_often_the_operator_kills_it(made, t
     starts = tmp_path / "starts"
     running = supervise(made, monkeypatch, starts, end)
     try:
-        eventually(lambda: starts.stat().st_size > deaths.DEATHS_MAX)
+        eventually(lambda: starts.stat().st_size > deaths.DEATHS_MAX or deaths.death_of_blocks(made, 0))
         assert deaths.death_of_blocks(made, 0) is None
     finally:
         running.stop()
