@@ -25,6 +25,8 @@ _VERIFIED_BYTES_MAX: Final = 16 << 20
 _FIRST_SCAN_PAUSE: Final = 4
 """Pause after a slice of the first scan, as a multiple of the time that the slice took."""
 _SCAN_PAUSE_S: Final = 1.0
+_UNUSED_BYTES_MAX: Final = 64 << 20
+"""Unused space up to which the list of free pages is short enough to be read for every slice."""
 
 
 def can_be_checked_later(directory: Path) -> bool:
@@ -116,7 +118,9 @@ class PageScan:
             if now < self._began + _FULL_SCAN_EVERY * limits.bury_after_s:
                 return _SCAN_PAUSE_S
             self._began = now
-        _, self._next = self._table.read_slice(self._next or b"", SLICE_ROWS, SLICE_BYTES, checks_header=True)
+        unused = self._table.allocated_bytes() - self._table.live_bytes()
+        checks_header = self._next is None or unused <= _UNUSED_BYTES_MAX
+        _, self._next = self._table.read_slice(self._next or b"", SLICE_ROWS, SLICE_BYTES, checks_header)
         self._is_checked |= self._next is None
         if self._is_checked:
             return _SCAN_PAUSE_S

@@ -292,3 +292,14 @@ def test_whatever_lmdb_writes_is_sound(tmp_path, durability):
             survey = Survey(Pages(file.fileno()))
             assert survey.is_sound
             assert list(survey.scan()) == sorted(row for row in expected.items() if row[1] is not None)
+
+
+def test_a_long_list_of_free_pages_is_read_once_in_a_scan(tmp_path, monkeypatch):
+    monkeypatch.setattr(database_checks, "_UNUSED_BYTES_MAX", 0)
+    checks = []
+    real = Pages.check_header
+    monkeypatch.setattr(Pages, "check_header", lambda pages: checks.append(pages) or real(pages))
+    with closing(LmdbRows(tmp_path, "async")) as table:
+        table.apply([(b"%04d" % number, b"") for number in range(3 * database_checks.SLICE_ROWS)])
+        scan_all(table)
+    assert len(checks) == 1
