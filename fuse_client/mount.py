@@ -166,7 +166,7 @@ async def serve(
                     if gauges is not None:
                         gauges["open files"] = operations.open_files
                         gauges[mounts.UNCOMMITTED] = operations.uncommitted
-                    await _Session(operations, mountpoint, give_up).run(options, on_ready)
+                    await _Session(operations, mountpoint, give_up, client).run(options, on_ready)
         finally:
             store.close()
     finally:
@@ -219,14 +219,22 @@ class _Session:
     """One FUSE session, from mounting to unmounting."""
 
     def __init__(
-        self, operations: QunfsOperations, mountpoint: Path, give_up: Callable[[trio.lowlevel.Task], bool]
+        self,
+        operations: QunfsOperations,
+        mountpoint: Path,
+        give_up: Callable[[trio.lowlevel.Task], bool],
+        client: LeaseHoldingClient | None,
     ) -> None:
         self._operations = operations
         self._give_up = give_up
+        self._client = client
         self._mountpoint = followed(mountpoint)
         self._ended = trio.Event()
         self._detached = False
         self._mount: Mount | None = None
+
+    def _waits_for_lost_data(self, task: trio.lowlevel.Task) -> bool:
+        return self._client is not None and self._client.waits_for_lost_data(task)
 
     async def run(self, options: MountOptions, on_ready: Callable[[], None]) -> None:
         """Mount, serve requests until the session ends, and unmount."""
@@ -238,7 +246,7 @@ class _Session:
                 with to_kernel.connected(device_fd), trio.CancelScope(shield=True) as serving:
                     nursery.start_soon(self._finish_when_cancelled, serving)
                     nursery.start_soon(_finish_when_disconnected, device_fd, serving)
-                    nursery.start_soon(interrupts.watch, self._give_up, options.patience)
+                    nursery.start_soon(interrupts.watch, self._give_up, options.patience, self._waits_for_lost_data)
                     nursery.start_soon(self._operations.ahead.run)
                     nursery.start_soon(self._operations.commit_regularly)
                     nursery.start_soon(self._operations.revalidator.run)

@@ -100,8 +100,15 @@ class interruptible:
             raise OSError(errno.EIO, f"no answer from the servers in time ({self.overdue})") from error
 
 
-async def watch(give_up: Callable[[trio.lowlevel.Task], bool], patience: float = math.inf) -> None:
-    """Until cancelled, abort requests whose thread is being killed or that have waited ``patience`` seconds."""
+async def watch(
+    give_up: Callable[[trio.lowlevel.Task], bool],
+    patience: float = math.inf,
+    waits_for_lost_data: Callable[[trio.lowlevel.Task], bool] = lambda _: False,
+) -> None:
+    """Until cancelled, abort requests whose thread is being killed or that have waited ``patience`` seconds.
+
+    A request that waits for lost data is aborted too, since no wait would be long enough.
+    """
     # The earliest and latest time at which each request can have begun.
     seen: dict[interruptible, tuple[float, float]] = {}
     now = trio.current_time()
@@ -116,6 +123,8 @@ async def watch(give_up: Callable[[trio.lowlevel.Task], bool], patience: float =
             thread, signalled = request.thread, _signalled.get(request.thread, -math.inf)
             if now - latest >= patience:
                 request.overdue = "-o soft"
+            elif waits_for_lost_data(task):
+                request.overdue = "the only replica has lost the data: see qunfs status"
             elif earliest <= signalled <= now - SIGNALLED_S and not is_shown(thread):
                 request.overdue = "the caller has a signal pending, and /proc does not show whether it is fatal"
             if request.overdue or thread in dying:

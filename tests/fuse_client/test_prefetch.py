@@ -311,3 +311,16 @@ async def test_a_walk_fetches_ahead_under_leases_even_from_near_replicas(site, i
     await site.mount.opendir(entries[b"d0"].st_ino, site.user)
     await trio.sleep(FAR_S)
     assert (site.asked()["dir.readdir"], site.asked().total()) == (listed, 1 + listed + fetched)  # 1 for the opendir
+
+
+@pytest.mark.quick
+async def test_a_hard_mount_gives_up_only_what_waits_for_lost_data(autojump_clock, nursery):
+    given_up = []
+    lost = []
+    nursery.start_soon(interrupts.watch, given_up.append, float("inf"), lost.__contains__)
+    with interrupts.interruptible(0):
+        await trio.sleep(60)
+        assert not given_up
+        lost.append(trio.lowlevel.current_task())
+        await trio.sleep(1)
+        assert set(given_up) == set(lost)

@@ -111,6 +111,11 @@ class QuClient(ClientNetworkDriver[Client]):
         """Return the current number of servers in the cluster."""
         return self._cluster.n
 
+    def waits_for_lost_data(self, task: trio.lowlevel.Task) -> bool:
+        """Return whether a task waits for an object that the only replica has lost."""
+        tickets = [ticket for ticket, waiter in self._waiters.items() if waiter.task is task]
+        return any(self._client.waits_for_lost_data(ticket) for ticket in tickets)
+
     async def query(self, *calls: Call) -> list[Answer]:
         """Run queries and return their answers in the order of the calls.  Waits until a quorum is available.
 

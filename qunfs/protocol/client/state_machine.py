@@ -29,7 +29,7 @@ from qunfs.protocol.model.disk_space import Shortage
 from qunfs.protocol.model.errors import MalformedMessage, Moved, OperationRefused, QunfsError
 from qunfs.protocol.model.evidence import Finding
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
-from qunfs.protocol.model.messages import LeaseNotice, LivesReply, Type, Watch
+from qunfs.protocol.model.messages import DATA_LOST, LeaseNotice, LivesReply, Type, UpdateReply, Watch
 from qunfs.protocol.model.operation import Answer, Call, Credentials, Registry
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
@@ -50,6 +50,7 @@ class _RunningOperation:
         "call",
         "group",
         "has_asked",
+        "last_phase",
         "members",
         "phase",
         "queued",
@@ -65,6 +66,8 @@ class _RunningOperation:
         self.run: Final = run
         self.began: Final = began
         self.phase: Phase | None = None
+        self.last_phase: Phase | None = None
+        """Like ``phase``, but kept during the pause before a retry."""
         self.wake_at: float | None = None
         self.queued: tuple[int, ...] = ()
         self.waits_for_queue = False
@@ -320,6 +323,16 @@ class Client:
 
         self._context.set_clock = follow
 
+    def waits_for_lost_data(self, ticket: int) -> bool:
+        """Return whether an operation needs an object that the only replica has lost, so that waiting is in vain."""
+        work = self._works.get(ticket)
+        if work is None or self._quorums.t > 0:
+            return False
+        phase = (work.group or work).last_phase
+        if phase is None:
+            return False
+        return any(isinstance(one.reply, UpdateReply) and one.reply.answer == DATA_LOST for one in phase.alike)
+
     def is_waiting_for_holder(self, now: float) -> bool:
         """Return whether an operation has recently polled another client's lease.  Such a wait has its own timeout."""
         return now < self._context.polled_lease_at + WAIT_S
@@ -507,6 +520,7 @@ class Client:
                 return
             else:
                 work.phase, work.has_asked = step, True
+                work.last_phase = step
                 self.rpc.start(step, self._now)
                 self._by_phase[step] = work
                 return

@@ -234,6 +234,8 @@ class AskTurns(NamedTuple):
         return _pack(Type.TURNS, number, self)
 
 
+DATA_LOST: Final = b"data lost"
+"""The answer in a BUSY reply about a damaged object that no other server can supply, because t is 0."""
 OVER_ALLOWANCE: Final = b"over allowance"
 """The answer in a BUSY reply to an update that the growth limit refuses."""
 QUEUE_UP: Final = b"queue "

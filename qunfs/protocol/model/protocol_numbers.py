@@ -16,6 +16,8 @@ REGISTER_LISTINGS: Final = 18
 """The first protocol in which servers list their registers."""
 WHOLE_DUMPS: Final = 18
 """The first protocol in which user-defined objects can be dumped, and they and data-loss marks be loaded."""
+LOSS_REPLIES: Final = 18
+"""The first protocol in which a BUSY reply can say that an object is lost."""
 FIRST: Final = 12
 """The protocol of a cluster.toml that specifies none.  Operations encode it as version 1."""
 PROTOCOL_END: Final = 1 << 16

@@ -38,6 +38,7 @@ from qunfs.protocol.model.history import (
 )
 from qunfs.protocol.model.limits import DEFAULT_LIMITS, Limits
 from qunfs.protocol.model.messages import (
+    DATA_LOST,
     IN_TURNS,
     OVER_ALLOWANCE,
     QUEUE_UP,
@@ -78,6 +79,7 @@ from qunfs.protocol.model.messages import (
 from qunfs.protocol.model.operation import VOID, Code, MethodClass, Operation, Registry
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
+from qunfs.protocol.model.protocol_numbers import LOSS_REPLIES
 from qunfs.protocol.model.quorum import QuorumSystem, servers_of
 from qunfs.protocol.model.recent_cache import Recent
 from qunfs.protocol.replica.abandoned_record_limit import AbandonedRecordLimit
@@ -303,20 +305,27 @@ class Replica:
         try:
             return self._take(origin, payload, now, wall_ns)
         except ObjectDamaged as error:
-            return self._refuse_damaged(origin, payload, isinstance(error, ObjectBuried))
+            return self._refuse_damaged(origin, payload, error)
 
-    def _refuse_damaged(self, origin: Origin, payload: bytes, is_buried: bool) -> list[Send]:
+    def _refuse_damaged(self, origin: Origin, payload: bytes, error: ObjectDamaged) -> list[Send]:
         """Reply at once that this replica lacks the requested object, so that the sender can try other servers."""
         kind, number = payload[0], number_untrusted(payload)
         if kind in _REPLY_TYPES:
             return self._outgoing()
+        is_buried = isinstance(error, ObjectBuried)
         self.counters["buried_refused" if is_buried else "damaged_refused"] += 1
         reply = UpdateReply(Status.BUSY, Code.GONE if is_buried else _OK).pack(number)
         if kind == Type.SYNC:
             reply = SyncReply(False, b"", (), False).pack(number)
         elif kind == Type.VOUCH:
             reply = VouchReply(b"").pack(number)
+        elif not is_buried and self.limits.protocol >= LOSS_REPLIES and self._is_lost(error.obj):
+            reply = UpdateReply(Status.BUSY, answer=DATA_LOST).pack(number)
         return [Send(origin, _NO_SERVER, reply), *self._outgoing()]
+
+    def _is_lost(self, obj: int) -> bool:
+        """Return whether an object is damaged here, and no other server can supply it."""
+        return self.quorums.t == 0 and (self.store.is_unknown(obj) or obj in self.store.damaged_objects())
 
     def _take(self, origin: Origin, payload: bytes, now: float, wall_ns: int) -> list[Send]:
         """Parse a message and dispatch it to its handler."""

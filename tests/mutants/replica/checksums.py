@@ -2,6 +2,7 @@
 
 import math
 
+from qunfs.protocol.client.state_machine import Client
 from qunfs.protocol.replica import range_search, sibling_records
 from qunfs.protocol.store import loading, lost_ranges, object_counts
 from qunfs.server import _checksums, _damaged_rows, _pages, database_checks, store
@@ -166,3 +167,13 @@ def lost_ranges_dropped() -> None:
 def unlisted_siblings_forgotten() -> None:
     """The server shows a record on one object, and denies it on the other."""
     returns(sibling_records.SiblingRecords.named, [])
+
+
+@mutant(
+    "the only replica names a loss",
+    WHERE,
+    "tests/protocol/adversaries/test_lost_data.py::test_the_only_replica_names_a_loss[False]",
+)
+def lost_data_awaited() -> None:
+    """A program waits for ever for an object that nobody has."""
+    returns(Client.waits_for_lost_data, False)
