@@ -122,7 +122,7 @@ def running_and_abandoned(cluster: "Cluster") -> tuple[list[MountRecord], list[M
     Each has the present path of its mount point.  Leftover records of mounts that have been unmounted are deleted.
     """
     running: list[MountRecord] = []
-    dead: list[MountRecord] = []
+    dead: dict[int, MountRecord] = {}
     for path in sorted(cluster.run_directory.glob("mount-*.json")):
         # Skip a record that has vanished, belongs to another user or is from another release.
         with contextlib.suppress(OSError, ValueError, TypeError, RecursionError):
@@ -131,12 +131,14 @@ def running_and_abandoned(cluster: "Cluster") -> tuple[list[MountRecord], list[M
             if works_in(record.pid, cluster):
                 running.append(_placed(record, mount))
             elif mount is not None and mount.is_made_by(path.stat().st_uid) and not mount_daemons.serving(mount):
-                dead.append(_placed(record, mount))
+                # An earlier mount that was killed may have had the same device.
+                if mount.id not in dead or dead[mount.id].since < record.since:
+                    dead[mount.id] = _placed(record, mount)
             else:
                 path.unlink()
     if not can_write_in(cluster.run_directory):
         running += _records_in_memory(cluster)
-    return running, dead
+    return running, list(dead.values())
 
 
 def _records_in_memory(cluster: "Cluster") -> Iterator[MountRecord]:
