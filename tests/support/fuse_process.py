@@ -56,12 +56,12 @@ def main() -> int:
     if options.pop("noatime", False):
         options["flags"] = frozenset({"noatime"})
     if options.pop("frozen", False):
-        layer.COMMIT_EVERY_S = 3600.0  # A timed commit would add to the requests that a test counts.
         ticks, clock = count(0.0, 1e-9), Path(options.pop("clock", "/dev/null"))
         Inodes.__init__.__defaults__ = (lambda: clock.stat().st_size + next(ticks), *Inodes.__init__.__defaults__[1:])
     if options.pop("logs_xattrs", False):
         required = operations.require_served
         operations.require_served = lambda name: print("getxattr", name, file=sys.stderr, flush=True) or required(name)
+    layer.COMMIT_EVERY_S = 3600.0  # Tests count requests, and kill the mount while writes are uncommitted.
     logging.basicConfig(level=logging.INFO)
     collect_rarely()
     status = 0

@@ -221,7 +221,8 @@ def test_a_tombstone_is_all_that_is_left(medium, state) -> None:
         store = VersionStore(medium.crash(), {})
         store.bury(A)
         store.checkpoint()
-    assert kinds(medium.rows) == "zz"
+    count_of_marks = "n" if state == "marked as damaged" else ""
+    assert kinds(medium.rows) == count_of_marks + "zz"
 
 
 def test_a_burial_is_logged_and_takes_no_checkpoint() -> None:

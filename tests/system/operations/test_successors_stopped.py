@@ -57,8 +57,9 @@ def test_the_only_server_is_not_replaced_where_its_folder_is_unused(tmp_path: Pa
 
 def test_unused_folders_of_named_hosts_do_not_say_that_nobody_has_data(tmp_path: Path) -> None:
     """Else all could be replaced, one after the other.  ``127.1`` counts as a name, and calls to it stay here."""
-    addresses = [("127.1", server.port) for server in cluster.create(tmp_path / "free").servers]
-    directory = cluster.create(tmp_path / "c", addresses=addresses).directory
+    directory = cluster.create(tmp_path / "c").directory
+    file = directory / "cluster.toml"
+    file.write_text(file.read_text().replace("127.0.0.1", "127.1"))  # It cannot be typed, but a stored one loads.
     replace(str(directory), "0")
     with pytest.raises(LocalError, match="server 0 may have no data"):
         replace(str(directory), "1")
