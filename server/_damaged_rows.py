@@ -128,7 +128,7 @@ class Replacement:
     def __init__(self, survey: Survey, can_repair: bool, initial: Collection[int] = ()) -> None:
         self._survey = survey
         self.changes: dict[bytes, bytes | None] = {}
-        """What differs from the sound rows.  A value of None deletes a row."""
+        """The changes to apply to the sound rows.  A value of None deletes a row."""
         self._corrected: list[tuple[bytes, bytes | None]] = []
         lost, doubted = self._correct()
         self._corrected = sorted(self.changes.items())

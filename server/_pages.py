@@ -106,7 +106,7 @@ class Pages:
 
     @property
     def tree(self) -> _Tree:
-        """What the header says about the rows."""
+        """The header's description of the tree of rows."""
         return self._newest.main
 
     def check_header(self) -> bool:

@@ -33,9 +33,9 @@ class LiveDump:
     confirm_replacing: Callable[[], None]
     """Called in a thread if that file is the dump of another file system.  It raises an error to keep the file."""
     omissions: list[str] = field(default_factory=list)
-    """What the dump lacks, and why."""
+    """Messages about the parts that the dump lacks."""
     warnings: list[str] = field(default_factory=list)
-    """What the dump may lack, because an upgrade is not finished."""
+    """Messages about the parts that it may lack, because an upgrade is not finished."""
 
     async def write(self, core: QuClient, file: BinaryIO) -> DumpStats:
         """Write the dump.  Raises OSError, and LocalError if the tree cannot be read or the replicas have lost it."""

@@ -27,7 +27,7 @@ _PATHS: Final = ("mountpoint", "directory")
 
 @dataclass(frozen=True, slots=True)
 class Label:
-    """What a mount's process says about itself."""
+    """The mount point, cluster and device that a mount's process publishes."""
 
     mountpoint: str = ""
     """Where it has last seen its mount, or is about to mount."""

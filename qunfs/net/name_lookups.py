@@ -24,10 +24,10 @@ PENDING: Final = f"{UNKNOWN_HOST} ({NO_NAME_SERVICE})"
 
 
 class Lookup(NamedTuple):
-    """What is known about a target."""
+    """The state of the name lookups for one target."""
 
     addresses: Sequence[Address] = ()
-    """Those of the last lookup that has succeeded."""
+    """The addresses from the last successful lookup."""
     failure: str = PENDING
     """Why the last lookup has failed, or "" if it has not."""
     is_slow: bool = True

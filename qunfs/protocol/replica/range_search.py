@@ -39,7 +39,7 @@ class RangeSearch:
         self._store = store
         self._inquiry = inquiry
         self._ranges = list(store.lost_ranges())
-        """What is left to list."""
+        """The id ranges that the peers have yet to list."""
         self._replies: dict[int, RecallReply] = {}
         self._enough_since = -1.0
         self.found: set[int] = set()
