@@ -264,11 +264,9 @@ def command_line(system: System, *words: str) -> list[str]:
     return [*QUNFS, *words, str(system.cluster.directory)]
 
 
-def run_command(system: System, name: str, *words: str) -> None:
-    """Run the qunfs subcommand ``name`` on the cluster.  Raises LocalError with its error message if it fails."""
-    module = system.clocks.wrapping(QUNFS[-1]) if name == "mount" else QUNFS[-1]
-    command = [*QUNFS[:-1], *module.split(), name, str(system.cluster.directory), *words]
-    process = subprocess.run(
+def run_detached(command: list[str]) -> subprocess.CompletedProcess[str]:
+    """Run a program in ``/`` and in a session of its own, and capture its output."""
+    return subprocess.run(
         command,
         stdin=subprocess.DEVNULL,
         capture_output=True,
@@ -278,6 +276,13 @@ def run_command(system: System, name: str, *words: str) -> None:
         cwd="/",
         env=daemon_environment(),
     )
+
+
+def run_command(system: System, name: str, *words: str) -> None:
+    """Run the qunfs subcommand ``name`` on the cluster.  Raises LocalError with its error message if it fails."""
+    module = system.clocks.wrapping(QUNFS[-1]) if name == "mount" else QUNFS[-1]
+    command = [*QUNFS[:-1], *module.split(), name, str(system.cluster.directory), *words]
+    process = run_detached(command)
     if process.returncode != 0:
         error_lines = process.stderr.strip().splitlines() or [f"{name} ended with {process.returncode}"]
         raise LocalError(error_lines[-1].removeprefix("qunfs: ").removeprefix("Error: Invalid value: "))

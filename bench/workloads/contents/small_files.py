@@ -1,12 +1,10 @@
 """The small-file parts of the contents benchmark, which run PostMark."""
 
-import subprocess
 from functools import partial
 
-from qunfs.base.own_code import daemon_environment
 from qunfs.bench.harness import mounting
 from qunfs.bench.harness.result_format import Figures, read
-from qunfs.bench.system import QUNFS, System, processes_of
+from qunfs.bench.system import QUNFS, System, processes_of, run_detached
 from qunfs.bench.workloads.contents.round_context import RoundContext
 from qunfs.bench.workloads.postmark import mounted
 from qunfs.protocol.model.errors import LocalError
@@ -60,16 +58,7 @@ def _postmark_by_program(stage: RoundContext, program: list[str]) -> Figures:
     command = [*program, "bench", "postmark", f"--faults={plan.b}", f"--durability={plan.durability}", "--attempts=1"]
     command += [f"--files={plan.files}", f"--transactions={plan.transactions}"]
     command += [f"--in={stage.directory}", f"--json={result}"]
-    done = subprocess.run(
-        command,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        check=False,
-        start_new_session=True,
-        cwd="/",
-        env=daemon_environment(),
-    )
+    done = run_detached(command)
     if done.returncode or not result.exists():
         last_line = done.stderr.strip().rpartition("\n")[2] or "is it a qunfs program?"
         raise LocalError(f"{program[0]} could not run PostMark: {last_line}")
