@@ -255,6 +255,10 @@ def remarks(records: Sequence[Figures], columns: Sequence[Column]) -> list[str]:
         from qunfs.bench.report.levels import prediction_legend
 
         lines += prediction_legend(records)
+    if any("added_ms" in one for one in records):
+        from qunfs.bench.report import added_time
+
+        lines += added_time.legend()
     if any("goodput_share" in one for one in records):
         from qunfs.bench.report.attack_table import LEGEND
 

@@ -28,7 +28,7 @@ from qunfs.bench.commands.options import (
     given_of,
     refuse_beside_cluster,
 )
-from qunfs.bench.commands.output import BenchmarkProgress, Figures, field, number, sink, throughput
+from qunfs.bench.commands.output import BenchmarkProgress, Column, Figures, field, number, sink, throughput
 from qunfs.cli.options import Durability, DurabilityOption
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
@@ -107,8 +107,8 @@ def postmark(
     PostMark runs on a mount of a temporary cluster.  qunfs times its phases and checks its operation counts.
     "transactions per second" covers only the transaction phase.  With --direct, PostMark's operations are replayed
     without a mount.  With --directory, PostMark runs in any directory.  With --config, the counts are not checked,
-    but each complaint of PostMark is an error.  With several fault levels, it then runs again to predict each level's
-    share of the speed if each server had its own machine.
+    but each complaint of PostMark is an error.  With several fault levels, it gives the share of the speed that each
+    keeps and the milliseconds that it adds to a transaction, and runs again to predict both for a machine per server.
 
     \b
     Example:
@@ -133,6 +133,7 @@ def postmark(
         raise typer.BadParameter("--also adds a mount to those of --floor: give that too")
     from qunfs.bench.harness.result_format import document
     from qunfs.bench.harness.targets import set_level_shares
+    from qunfs.bench.report import added_time
     from qunfs.bench.system import interruptible
     from qunfs.bench.workloads.postmark import user_file
 
@@ -160,13 +161,29 @@ def postmark(
         set_level_shares(records)
         if predict and not direct and any("share_of_first_level" in one for one in records):
             _predict(records, faults, clusters, view, given, timeout, nocto)
-        shares = target_options.share_columns(records)
-        if any("predicted_share" in one for one in records):
-            at = [name for name, _ in shares].index("of first level") + 1
-            shares.insert(at, ("predicted", _predicted))
+        added_time.add_to(records)
         details = () if under or plain else COLUMNS[4:]  # The processes behind a directory are not measured.
-        columns = (*COLUMNS[:4], *shares, *details)
-        out.finish(document("postmark", records), columns, view, plot_to)
+        out.finish(document("postmark", records), [*leading_columns(records), *details], view, plot_to)
+
+
+def leading_columns(records: Sequence[Figures]) -> list[Column]:
+    """Return the table's columns up to the processor times."""
+    where, servers, durability, speed = COLUMNS[:4]
+    shares = dict(target_options.share_columns(records))
+    if "of first level" not in shares:
+        return [where, servers, durability, speed, *shares.items()]
+    costs = [("of first level", shares.pop("of first level")), ("added ms", _added("added_ms"))]
+    if any("predicted_share" in one for one in records):
+        costs += [("predicted", _predicted), ("predicted added ms", _added("predicted_added_ms"))]
+    costs.append(("paper's added ms", _added("paper_added_ms")))
+    # The costs come early, so that they stay together where a narrow terminal splits the table.
+    return [where, speed, *costs, *shares.items(), servers, durability]
+
+
+def _added(name: str) -> Callable[[Figures], str]:
+    from qunfs.bench.report.added_time import text
+
+    return lambda one: text(one.get(name))
 
 
 def _refuse_contradictions(context: typer.Context, plain: Path | None, direct: bool) -> None:

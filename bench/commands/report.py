@@ -101,7 +101,7 @@ def _read_validated(path: Path) -> dict[str, Any]:
 
 def print_levels(documents: Sequence[Figures]) -> None:
     """Print the report's first section, which compares the fault levels.  Its table comes last, to stay on screen."""
-    from qunfs.bench.report import conclusions, levels, projection
+    from qunfs.bench.report import added_time, conclusions, levels, projection
 
     def tell(*lines: str) -> None:
         for line in lines:
@@ -109,6 +109,10 @@ def print_levels(documents: Sequence[Figures]) -> None:
 
     tell(*conclusions.skipped_levels_note(documents))
     for table in levels.tables(documents):
+        if added := added_time.rows(table):
+            tell("", added_time.TITLE)
+            print_table(added[0], added[1:])
+            tell("", *added_time.legend())
         if table.projected:
             head, *rows = projection.rows(table)
             tell("", projection.TITLE)

@@ -6,7 +6,7 @@ from decimal import Decimal
 from typing import Any, Final
 
 from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, fault_of, significant
-from qunfs.bench.report import levels
+from qunfs.bench.report import added_time, levels
 from qunfs.bench.report.conclusions import is_nearly_idle
 from qunfs.bench.report.levels import Figures
 
@@ -61,7 +61,8 @@ def _row(table: levels.FaultLevelTable, level: levels.Level, fault: str) -> Figu
         row |= levels.costs_of(one) | {"left_running": one.get("left_running"), "hardly_used": is_nearly_idle(one)}
     row |= {name: one.get(name) for name in ("file_system", "in_memory")}
     row["predicted_share"], row["predicted_error"] = table.predicted(level, fault) or (None, None)
-    return row | {"not_predicted": table.records.get((level, fault, table.measures[0]), {}).get("not_predicted")}
+    row["not_predicted"] = table.records.get((level, fault, table.measures[0]), {}).get("not_predicted")
+    return row | added_time.of_row(table, level, fault)
 
 
 def _state(one: Figures) -> dict[str, Any]:

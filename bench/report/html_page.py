@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from qunfs.bench.harness.drawing import Panel, as_svg, shares_plot, why_no_plots
 from qunfs.bench.harness.result_format import MEASURED
-from qunfs.bench.report import conclusions, level_plot, levels, projection
+from qunfs.bench.report import added_time, conclusions, level_plot, levels, projection
 from qunfs.bench.report.plots import plot
 
 Figures = Mapping[str, Any]
@@ -74,7 +74,10 @@ def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[
         *(f"<p class='damaged'><b>Missing from this page:</b> {html.escape(why)}</p>" for why in missing),
         *(f"<p class='damaged'>{html.escape(line)}</p>" for line in conclusions.in_memory(documents)),
         *(f"<p>{html.escape(line)}</p>" for line in conclusions.uncompiled(documents)),
-        *(_heading(table, len(tables)) + _level_comparison(table) + _projection(table) for table in tables),
+        *(
+            _heading(table, len(tables)) + _level_comparison(table) + _added(table) + _projection(table)
+            for table in tables
+        ),
         *(f"<p class='small'>{html.escape(line)}</p>" for line in conclusions.skipped_levels_note(documents)),
         _folded(_title_of_plots(documents), f"<div class='plots'>{''.join(drawn)}</div>", is_open=not tables)
         if drawn
@@ -110,15 +113,28 @@ def _panels(panels: Sequence[Panel], *, is_alone: bool = False) -> str:
     return "".join(_image(one.title, as_svg(shares_plot([one], is_wide=is_alone))) for one in panels)
 
 
+def _plain_table(rows: Sequence[Sequence[str]]) -> str:
+    head, *body = rows
+    lines = [f"<tr>{''.join(f'<th>{html.escape(name)}</th>' for name in head)}</tr>"]
+    lines += [f"<tr>{''.join(f'<td>{html.escape(cell)}</td>' for cell in row)}</tr>" for row in body]
+    return f"<div class='wide'><table>{''.join(lines)}</table></div>"
+
+
+def _added(table: levels.FaultLevelTable) -> str:
+    if not (rows := added_time.rows(table)):
+        return ""
+    return (
+        f"<h2>{added_time.TITLE}</h2><div class='projection'><div>{_plain_table(rows)}"
+        f"<p class='small'>{html.escape(' '.join(added_time.legend()))}</p></div></div>"
+    )
+
+
 def _projection(table: levels.FaultLevelTable) -> str:
     if not table.projected:
         return ""
-    head, *body = projection.rows(table)
-    lines = [f"<tr>{''.join(f'<th>{name}</th>' for name in head)}</tr>"]
-    lines += [f"<tr>{''.join(f'<td>{html.escape(cell)}</td>' for cell in row)}</tr>" for row in body]
     return (
         f"<h2>{projection.TITLE}</h2><p>{html.escape(projection.sentence(table))}</p><div class='projection'>"
-        f"<div><div class='wide'><table>{''.join(lines)}</table></div>"
+        f"<div>{_plain_table(projection.rows(table))}"
         f"<p class='small'>{' '.join(projection.legend(table))}</p></div>{_panels(level_plot.projected(table))}</div>"
     )
 
@@ -278,6 +294,7 @@ _RESULT: Final = (
     *((name, at(name)) for name in ("b", "t", "fault", "clients", "connections", "durability", "contents")),
     ("ops/s", _ops_per_s),
     ("range", _range),
+    ("added ms", at("added_ms")),
     ("of goodput alone", at("goodput_share")),
     *_RATIOS,
     ("stall ms", at("stall_ms")),

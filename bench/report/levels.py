@@ -265,9 +265,12 @@ class FaultLevelTable:
 
     def row(self, level: Level, fault: str) -> list[Cell]:
         """Return a row's cells, one for each of the :meth:`headings`."""
+        return self._with_prediction(self.cells(level, fault), Cell("", self.predicted_text(level, fault)))
+
+    def predicted_text(self, level: Level, fault: str) -> str:
+        """Format a row's predicted share with its error."""
         share, error = self.predicted(level, fault) or (None, 0)
-        text = "-" if share is None else f"{share:.0%}" + f" +-{100 * error:.0f}" * bool(error)
-        return self._with_prediction(self.cells(level, fault), Cell("", text))
+        return "-" if share is None else f"{share:.0%}" + f" +-{100 * error:.0f}" * bool(error)
 
     def _with_prediction(self, cells: list[T], cell: T) -> list[T]:
         if any("predicted_share" in one for one in self.records.values()):

@@ -3,14 +3,16 @@
 import re
 from collections.abc import Sequence
 
-from qunfs.bench.report import conclusions, levels, projection
+from qunfs.bench.report import added_time, conclusions, levels, projection
 
 
 def markdown(documents: Sequence[levels.Figures]) -> str:
-    """Return the tables with their legends, each followed by its projection."""
+    """Return the tables with their legends, each followed by its added times and its projection."""
     blocks = []
     for table in levels.tables(documents):
         blocks += [_table(levels.rows(table)), _escaped("\n".join(table.legend() + conclusions.warnings(table)))]
+        if added := added_time.rows(table):
+            blocks += [f"### {added_time.TITLE}", _table(added), _escaped("\n".join(added_time.legend()))]
         if table.projected:
             notes = _escaped("\n".join((projection.sentence(table), *projection.legend(table))))
             blocks += [f"### {projection.TITLE}", _table(projection.rows(table)), notes]

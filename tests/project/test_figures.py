@@ -198,11 +198,12 @@ def test_postmark_is_shown_measured_predicted_and_beside_the_paper(tmp_path, dis
 
     runs = [one(0, 400, 1, 0), one(1, 200, 0.8, 0.12), one(2, 100, 0.6, 0.09), one(5, 40, None, None)]
     save(document("postmark", runs), tmp_path / "postmark.json")
-    top = checkout(tmp_path / "top", "postmark", "postmark-plot")
+    top = checkout(tmp_path / "top", "postmark", "postmark-plot", "added")
     assert build_figures(tmp_path, "--root", top).returncode == 0
     page = (top / "README.md").read_text()
-    assert f"| 25% (100/s) | 60% ± 9 (180/s) | 79% ({POSTMARK_PER_S[2]}/s) |" in page
-    assert f"| 10% (40/s) | - | 59% ({POSTMARK_PER_S[5]}/s) |" in page
+    assert f"| 25% (100/s), +7.5 ms | 60% ± 9 (180/s), +2.2 ms | 79% ({POSTMARK_PER_S[2]}/s), +2.1 ms |" in page
+    assert f"| 10% (40/s), +22 ms | - | 59% ({POSTMARK_PER_S[5]}/s), +5.4 ms |" in page
+    assert "| 2.5 ms | 0.83 ms | 1.0 ms |" in page
     assert re.findall(r"(\d+)% of", page) == ["60", "75"]
     assert ("Other programs" in page) == ("disturbed" in (top / "docs/figures/postmark.svg").read_text()) == disturbed
 

@@ -104,7 +104,7 @@ def test_running_clusters_are_not_struck_and_their_results_are_joined(place, tmp
     ended = bench("report", *outs)
     assert (ended.returncode, ended.stderr.count("cut.json")) == (0, 1)
     top = (outs[0] / "report.html").read_text().partition("<details")[0]
-    assert top.count("<table") == 1
+    assert top.count("<table class='levels'") == 1
     assert "Going from b=0 (" in top
     assert "No server died or lied" in ended.stdout
 

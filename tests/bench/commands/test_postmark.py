@@ -75,3 +75,5 @@ def test_a_run_in_memory_is_marked(tmp_path):
 def test_several_levels_get_a_prediction(tmp_path):
     made = result("postmark", "-b", "0,1", "--files", 20, "--transactions", 20, "--attempts", 1, "--in", tmp_path)
     assert [one["predicted_ops_per_s"] > 0 for one in made["results"]] == [True, True]
+    first, second = made["results"]
+    assert second["added_ms"] == pytest.approx(1000 / second["ops_per_s"] - 1000 / first["ops_per_s"], abs=0.01)

@@ -1,0 +1,92 @@
+"""State the cost of a fault level as the time that it adds to a PostMark transaction, beside the Q/U paper's."""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from qunfs.bench.harness.result_format import HEALTHY, fault_of, significant
+from qunfs.bench.report.levels import POSTMARK, FaultLevelTable, Figures, Level, milliseconds, rounded
+from qunfs.bench.report.published_results import COMPARED_LEVELS, POSTMARK_PER_S
+
+TITLE: Final = "The time that a level adds to a PostMark transaction"
+WHY: Final = "The share alone misleads, because the same added time leaves a smaller share of a faster first level."
+
+
+def added_ms(share: float | None, per_s: float | None) -> float | None:
+    """Return how much longer a transaction takes than at the first level, given a level's share and its own speed."""
+    if not share or not per_s:
+        return None
+    return significant(1000 * (1 - share) / per_s)
+
+
+def paper_added_ms(b: int, first_b: int) -> float | None:
+    """Return how much longer the paper's transactions took at ``b`` than at ``first_b``, if it measured both."""
+    if b not in POSTMARK_PER_S or first_b not in POSTMARK_PER_S:
+        return None
+    return added_ms(POSTMARK_PER_S[b] / POSTMARK_PER_S[first_b], POSTMARK_PER_S[b])
+
+
+def _paper_if_comparable(one: Figures, first: Figures) -> float | None:
+    """Return the paper's added time for a record.  The paper had only healthy servers, and t = b."""
+    if all(its["t"] in (None, its["b"]) and fault_of(its) == HEALTHY for its in (one, first)):
+        return paper_added_ms(one["b"], first["b"])
+    return None
+
+
+def add_to(records: Sequence[dict[str, Any]]) -> None:
+    """Give the added times to those records of ``bench postmark`` that have a share of the first level, which leads."""
+    for one in records:
+        if "share_of_first_level" in one:
+            one["added_ms"] = added_ms(one["share_of_first_level"], one["ops_per_s"])
+            one["predicted_added_ms"] = added_ms(one.get("predicted_share"), one.get("predicted_ops_per_s"))
+            one["paper_added_ms"] = _paper_if_comparable(one, records[0])
+
+
+def of_row(table: FaultLevelTable, level: Level, fault: str) -> dict[str, float | None]:
+    """Return the added times of a table's row, by their names in the JSON, or nothing if it has none."""
+    share = table.share(level, fault, POSTMARK)
+    first_per_s = table.value(table.levels[0], HEALTHY, POSTMARK)
+    if len(table.levels) < 2 or not share or not first_per_s:
+        return {}
+    one = table.records.get((level, fault, POSTMARK), {})
+    predicted_share, _ = table.predicted(level, fault) or (None, None)
+    return {
+        # From the share, since time slices take it round by round, which cancels the machine's drift.
+        "added_ms": added_ms(share, share * first_per_s),
+        "predicted_added_ms": added_ms(predicted_share, one.get("predicted_ops_per_s")),
+        "paper_added_ms": _paper_if_comparable(level._asdict() | {"fault": fault}, table.levels[0]._asdict()),
+    }
+
+
+def rows(table: FaultLevelTable) -> list[list[str]]:
+    """Return the healthy levels' shares and added times, after a header row, or nothing unless there are several."""
+    found = []
+    for level in table.levels:
+        if times := of_row(table, level, HEALTHY):
+            measured, predicted, paper = map(text, times.values())
+            mark = "*" * table.is_disturbed(level, HEALTHY, POSTMARK)
+            share = table.cells(level, HEALTHY)[0].share
+            found.append([level.name, share, measured + mark, table.predicted_text(level, HEALTHY), predicted, paper])
+    if len(found) < 2:
+        return []
+    head = ["level", "speed", "added ms", "predicted", "predicted added ms", "paper's added ms"]
+    columns = [column for column in zip(head, *found, strict=True) if set(column[1:]) != {"-"}]
+    return [list(row) for row in zip(*columns, strict=True)]
+
+
+def text(ms: float | None) -> str:
+    """Format an added time without its unit."""
+    return "-" if ms is None else rounded(ms)
+
+
+def of_the_paper() -> str:
+    """Return the paper's added times in words, such as "1 ms at b=1 and 5 ms at b=5"."""
+    return " and ".join(f"{milliseconds(paper_added_ms(b, 0))} at b={b}" for b in COMPARED_LEVELS)
+
+
+def legend() -> list[str]:
+    """Return the lines that explain the added times."""
+    return [
+        "Added ms: how much longer a transaction takes than at the first level.",
+        WHY,
+        f"The Q/U paper's prototype added {of_the_paper()} to b=0.",
+    ]
