@@ -51,6 +51,10 @@ class BlockInventory(ScanDatabase):
         """Record a file whose contents are in a client's local contents folder, and not on the block servers."""
         self._db.execute("INSERT OR IGNORE INTO local VALUES (?)", (obj,))
 
+    def unlist_local(self) -> None:
+        """Remove the files in the table ``local`` from the table ``listed``."""
+        self._db.execute("DELETE FROM listed WHERE id IN (SELECT id FROM local)")
+
     def take_unsettled(self, obj: int) -> None:
         """Record an object whose last update may be half done."""
         self._db.execute("INSERT OR IGNORE INTO unsettled VALUES (?)", (obj,))

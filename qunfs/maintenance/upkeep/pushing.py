@@ -2,21 +2,26 @@
 
 For each file, a push stores the blocks, then sets the file's root hash at the replicas, and only then deletes the local
 copy.  So it can be killed at any point and run again.
+
+Small files take each of these steps in batches, so that they share round trips and the servers' fsyncs.
 """
 
 import errno
 import os
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, closing
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator
+from contextlib import closing, suppress
+from dataclasses import dataclass, field, replace
+from itertools import groupby
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
+from msgpack import unpackb
 
 from qunfs.client.blocks.draft import ContentsVersion, FileDraft
 from qunfs.client.blocks.encrypted_store import EncryptedStore
+from qunfs.client.driver.wall_clock import WALL
 from qunfs.client.vfs.content_index import object_of
 from qunfs.client.vfs.content_store import ContentState, ContentStore, compare, read_all
 from qunfs.client.vfs.folder_record import compare_mark
@@ -27,16 +32,25 @@ from qunfs.maintenance.fsck.findings import FINDINGS_MAX
 from qunfs.maintenance.scan.namespace_database import printable
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.net.blocks.names import BLOCK_BYTES
+from qunfs.nfs.calls import parse_answer
+from qunfs.nfs.contents import new_root
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, fattr3, ftype3, nfsstat3, sattr3
 from qunfs.objects.codes import REPLICATED
-from qunfs.objects.contents import FRESH_NS
-from qunfs.protocol.model.errors import LocalError, OperationRefused
-from qunfs.protocol.model.operation import Credentials
+from qunfs.objects.contents import FRESH_NS, PUSH
+from qunfs.objects.ids import is_file, type_of
+from qunfs.protocol.client.update_batching import Group, as_member
+from qunfs.protocol.model.errors import LocalError, OperationRefused, WrongType
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
+from qunfs.protocol.model.operation import GROUP, Call, Code, Credentials
+from qunfs.protocol.model.packing import pack
 
 STEP_BYTES: Final = 16 * BLOCK_BYTES
 ANCHOR_AFTER_NS: Final = FRESH_NS // 5
-_FILES_AT_ONCE: Final = 8
+_BATCHES_AT_ONCE: Final = 8
+_FILES_PER_BATCH: Final = 128
+_FILES_PER_UPDATE: Final = DEFAULT_LIMITS.objects_per_operation_max - 1
+"""The most objects that a group of updates may have."""
 
 
 @dataclass(slots=True)
@@ -49,6 +63,24 @@ class PushResult:
     """Number of files whose contents are in other contents folders."""
     left: dict[str, str] = field(default_factory=dict)
     """Map from the path of each file that stays local to the reason."""
+
+
+class _SealedFile(NamedTuple):
+    """An encrypted file.  ``stored`` precedes the storing of all its blocks that no anchor file protects."""
+
+    attributes: fattr3
+    root: bytes
+    holes: int
+    stored: int
+
+
+@dataclass(slots=True)
+class _Upload:
+    """Files whose blocks are stored together, and the size of those files."""
+
+    files: list[_SealedFile] = field(default_factory=list)
+    blocks: dict[bytes, bytes] = field(default_factory=dict)
+    size: int = 0
 
 
 class _CannotPush(Exception):
@@ -104,82 +136,156 @@ class _Push:
         self._who = credentials_of(self._client)
         self._pushed = PushResult()
         self._left: dict[int, str] = {}
-        self._total = self._sent = 0
+        self._done = self._total = self._sent = 0
 
     async def run(self, folder: Path) -> PushResult:
-        inventory = self._survey.inventory
         top = (await self._service.getattr(self._who, self._service.root)).obj_attributes
         if top is None and self._client.volume:
             raise missing_volume(self._client.name)
+        if top is None:
+            await self._survey.require_no_load()
         self._anchor = _AnchorFile(self._service, self._store.identity, self._owner_of(top) if top else self._who)
         if not self._dry_run:
             await self._anchor.remove()
-        known = await self._find_in_volume(top, folder) if top and self._client.volume else None
-        if known is None:
-            await self._survey.find_files(self._classify)
-        objects = (obj for page in inventory.ids("local") for obj in page)
+        volume = top if self._client.volume else None
+        inventory = self._survey.inventory
+        for obj in _objects_in(folder):
+            inventory.take_local(obj)
+        # Only a listing shows the files that the folder lacks.  Replicas limit its rate, so it runs meanwhile.
+        listing = replace(self._survey, progress=lambda *_: None)
         async with trio.open_nursery() as nursery:
-            for _ in range(_FILES_AT_ONCE):
-                nursery.start_soon(self._work, objects)
-        left = list(self._left)
-        paths = await self._survey.paths(left) if known is None else [known.get(obj, f"#{obj:x}") for obj in left]
+            nursery.start_soon(self._list, listing, volume)
+            await self._push_table("local")
+            listing.progress = self._survey.progress
+        inventory.unlist_local()
+        await self._push_table("listed")
+        paths = await self._paths(list(self._left), volume)
         self._pushed.left = dict(sorted(zip(paths, self._left.values(), strict=True)))
         return self._pushed
+
+    async def _push_table(self, table: str) -> None:
+        """Push those objects in a table of the inventory that belong to this folder."""
+        self._done = 0
+        self._total = self._survey.inventory.count(table)
+        send, receive = trio.open_memory_channel[list[fattr3]](_BATCHES_AT_ONCE)
+        async with trio.open_nursery() as nursery, send:
+            for _ in range(_BATCHES_AT_ONCE):
+                nursery.start_soon(self._work, receive)
+            for page in self._survey.inventory.ids(table):
+                files = await self._local_among(page)
+                self._advance(len(page) - len(files))
+                for batch in _batches(files):
+                    await send.send(batch)
 
     def _owner_of(self, attributes: fattr3) -> Credentials:
         """Return the credentials for changing an object: root's if the client may use them, or else its owner's."""
         return credentials_of(self._client, attributes.uid, attributes.gid) if self._who.uid else self._who
 
-    async def _find_in_volume(self, top: fattr3, folder: Path) -> dict[int, str]:
-        """Queue the files of a confined client, which may not list the replicas' objects, and return their paths."""
-        paths, pending = {top.fileid: ""}, [top]
+    def _advance(self, objects: int) -> None:
+        self._done += objects
+        self._survey.progress(f"files, {self._sent >> 20:,} MiB pushed", self._done, self._total)
+
+    def _leave(self, obj: int, reason: object) -> None:
+        if len(self._left) < FINDINGS_MAX:
+            self._left[obj] = str(reason)
+
+    async def _walk(self, top: fattr3, on_file: Callable[[int, str], None]) -> None:
+        """Call ``on_file`` with the id and path of each regular file in a volume."""
+        seen = {top.fileid}
+        pending = [(top, "")]
         while pending:
-            directory = pending.pop()
+            directory, above = pending.pop()
             async for entry in self._service.entries(self._owner_of(directory), directory.fileid):
-                if (found := entry.name_attributes) and found.fileid not in paths:
-                    paths[found.fileid] = f"{paths[directory.fileid]}/{printable(entry.name)}"
-                    if found.type is ftype3.NF3DIR:
-                        pending.append(found)
-                    elif found.type is ftype3.NF3REG:
-                        self._classify(found.fileid, found, b"")
-        # The walk misses files that are renamed meanwhile, or lie in directories that this client may not list.
-        for path in folder.glob("data/*/*"):  # noqa: ASYNC240 - nothing else runs yet
-            if (obj := object_of(path.parent.name, path.name)) and obj not in paths:
-                self._survey.inventory.take_local(obj)
-        return paths
+                found = entry.name_attributes
+                path = f"{above}/{printable(entry.name)}"
+                if found and found.type is ftype3.NF3REG:
+                    on_file(found.fileid, path)
+                elif found and found.type is ftype3.NF3DIR and found.fileid not in seen:
+                    seen.add(found.fileid)
+                    pending.append((found, path))
 
-    def _classify(self, obj: int, attributes: fattr3, _root: bytes) -> None:
-        """Queue a file for pushing if its contents may be in this folder.  Otherwise count it or clean up after it."""
-        if self._may_be_here(attributes):
-            self._survey.inventory.take_local(obj)
-            self._total += attributes.size
-        elif attributes.store != REPLICATED:
-            self._pushed.elsewhere += bool(attributes.store and attributes.size)
-        elif not self._dry_run:
-            self._store.detach(obj)  # An earlier push may have been killed just before deleting the local copy.
+    async def _list(self, listing: ReferenceScan, volume: fattr3 | None) -> None:
+        if volume is None:
+            await listing.list_objects()
+        else:  # A confined client may not list the replicas' objects.
+            await self._walk(volume, lambda obj, _: listing.inventory.note_listed([obj]))
 
-    def _may_be_here(self, attributes: fattr3) -> bool:
-        return attributes.type is ftype3.NF3REG and attributes.store in (b"", self._store.identity)
+    async def _paths(self, objects: list[int], volume: fattr3 | None) -> list[str]:
+        if volume is None or not objects:
+            return await self._survey.paths(objects)
+        paths = {obj: f"#{obj:x}" for obj in objects}
 
-    async def _work(self, objects: Iterator[int]) -> None:
-        for obj in objects:
-            try:
-                told = (await self._service.getattr(self._who, obj)).obj_attributes
-                if told is not None and self._may_be_here(told):
-                    with ExitStack() as stack:
-                        if (fd := self._store.open(obj, told)) is not None:
-                            stack.callback(os.close, fd)
-                        await self._move(obj, fd, told)
-            except (_CannotPush, OSError, OperationRefused) as error:
-                if len(self._left) < FINDINGS_MAX:
-                    self._left[obj] = str(error)
+        def note(obj: int, path: str) -> None:
+            if obj in paths:
+                paths[obj] = path
 
-    async def _move(self, obj: int, fd: int | None, attributes: fattr3) -> None:
-        if fd is None and not attributes.store:
+        await self._walk(volume, note)
+        return list(paths.values())
+
+    async def _local_among(self, objects: list[int]) -> list[fattr3]:
+        """Return the attributes of the files whose contents may be in this folder, ordered by preferred quorum."""
+        found: list[fattr3] = []
+        async with trio.open_nursery() as nursery:
+            for alike in self._service.batches(filter(is_file, objects)):
+                nursery.start_soon(self._read, alike, found)
+        return sorted(found, key=self._quorum_of)
+
+    def _quorum_of(self, attributes: fattr3) -> int:
+        return attributes.fileid % self._survey.core.cluster.n
+
+    async def _read(self, objects: list[int], found: list[fattr3]) -> None:
+        """Add the files that may be in this folder to ``found``.  Count the others, or clean up after them."""
+        try:
+            told = await self._service.attributes_of(self._who, objects, for_update=not self._dry_run)
+        except OperationRefused as error:
+            if len(objects) > 1:
+                await self._read(objects[::2], found)
+                await self._read(objects[1::2], found)
+            elif not isinstance(error, WrongType):  # Any client can create an object whose id belies its type.
+                self._leave(objects[0], error)
             return
-        attributes = await self._recovered(obj, attributes, fd)
-        if not self._dry_run:
-            await self._replace(obj, fd, attributes)
+        for obj, attributes in told.items():
+            if attributes is None or attributes.type is not ftype3.NF3REG:
+                continue
+            if attributes.store in (b"", self._store.identity):
+                found.append(attributes)
+            elif attributes.store != REPLICATED:
+                self._pushed.elsewhere += bool(attributes.size)
+            elif not self._dry_run and self._store.has(obj):
+                self._store.detach(obj)  # An earlier push was killed just before deleting the local copy.
+
+    async def _work(self, batches: trio.MemoryReceiveChannel[list[fattr3]]) -> None:
+        async for files in batches:
+            upload = _Upload()
+            for told in files:
+                try:
+                    await self._take(told, upload)
+                except (_CannotPush, OSError, OperationRefused) as error:
+                    self._leave(told.fileid, error)
+                if upload.size >= STEP_BYTES:  # After a crash, files can be longer than the replicas know.
+                    await self._finish(upload)
+                    upload = _Upload()
+            await self._finish(upload)
+            self._advance(len(files))
+
+    async def _take(self, told: fattr3, upload: _Upload) -> None:
+        """Add a small file to an upload, or move a large one by itself."""
+        fd = self._store.open(told.fileid, told)
+        if fd is None and not told.store:
+            return
+        try:
+            attributes = await self._recovered(told.fileid, told, fd)
+            if self._dry_run:
+                self._count(attributes)
+            elif attributes.size <= STEP_BYTES:
+                await self._seal(fd, attributes, upload)
+            else:
+                await self._move_large(fd, attributes)
+        finally:
+            if fd is not None:
+                os.close(fd)
+
+    def _count(self, attributes: fattr3) -> None:
         self._pushed.files += 1
         self._pushed.bytes += attributes.size
 
@@ -204,43 +310,121 @@ class _Push:
         result = await self._service.setattr(Credentials(known.uid, known.gid), obj, new, known.ctime)
         _expect(result.status)
         assert result.obj_wcc.after is not None
-        self._total += size - known.size
         return result.obj_wcc.after
 
-    async def _replace(self, obj: int, fd: int | None, attributes: fattr3) -> None:
-        if attributes.size <= STEP_BYTES:
-            await self._send(obj, fd, attributes)
-        else:
-            async with self._anchor_lock:
-                try:
-                    await self._send(obj, fd, attributes)
-                finally:
-                    await self._anchor.remove()
-        self._store.detach(obj)
+    async def _move_large(self, fd: int | None, attributes: fattr3) -> None:
+        async with self._anchor_lock:
+            try:
+                upload = _Upload()
+                await self._seal(fd, attributes, upload)
+                await self._finish(upload)
+            finally:
+                await self._anchor.remove()
 
-    async def _send(self, obj: int, fd: int | None, attributes: fattr3) -> None:
-        draft, stored, holes = FileDraft(self._vault, attributes.extension.volume), time.time_ns(), 0
+    async def _seal(self, fd: int | None, attributes: fattr3, upload: _Upload) -> None:
+        """Encrypt a file and add it to an upload.  Of a large file, all but the last step is stored at once."""
+        draft = FileDraft(self._vault, attributes.extension.volume)
+        stored = time.time_ns()
+        holes = 0
         for offset, data in () if fd is None else _data_of(fd, attributes.size):
             if draft.weight >= STEP_BYTES and attributes.size > STEP_BYTES:
-                holes += await self._store_blocks(draft, draft.size)
+                version, blocks = await self._sealed(draft, draft.size)
+                await self._store_blocks(blocks)
+                holes += draft.more_holes
+                draft.begin_at(version)
                 if time.time_ns() - stored > min(ANCHOR_AFTER_NS, self._survey.core.cluster.times.gc_grace_s * 1e9 / 8):
-                    await self._anchor.hold(draft.base, stored)
+                    await self._anchor.hold(version, stored)
                     stored = time.time_ns()
             draft.write(offset, data)
-        holes += await self._store_blocks(draft, attributes.size)
-        owner = self._owner_of(attributes)
-        _expect((await self._service.push(owner, obj, attributes.ctime, draft.base.root, stored, holes)).status)
+        version, blocks = await self._sealed(draft, attributes.size)
+        upload.blocks.update(blocks)
+        upload.size += attributes.size
+        upload.files.append(_SealedFile(attributes, version.root, holes + draft.more_holes, stored))
 
-    async def _store_blocks(self, draft: FileDraft, size: int) -> int:
-        """Store a draft's blocks on the block servers, and return how many holes (all-zero blocks) that adds."""
+    async def _sealed(self, draft: FileDraft, size: int) -> tuple[ContentsVersion, dict[bytes, bytes]]:
         try:
-            version = await draft.store(size, cached=False)
+            version, batch = await draft.seal(size, cached=False)
+        except OSError as error:  # It reads the tree of the earlier steps.
+            raise _stopped(error) from error
+        return version, batch.sealed
+
+    async def _store_blocks(self, blocks: dict[bytes, bytes]) -> None:
+        try:
+            await self._vault.servers.put(blocks)
         except OSError as error:
-            raise LocalError(f"{error.strerror}; what has not been pushed stays local: push again later") from error
-        self._sent += size - draft.base.size
-        draft.begin_at(version)
-        self._survey.progress(f"MiB pushed, {self._pushed.files:,} files", self._sent >> 20, self._total >> 20)
-        return draft.more_holes
+            raise _stopped(error) from error
+        self._sent += sum(map(len, blocks.values()))
+        self._advance(0)
+
+    async def _finish(self, upload: _Upload) -> None:
+        """Store an upload's blocks, and then switch its files over to them."""
+        await self._store_blocks(upload.blocks)
+        async with trio.open_nursery() as nursery:
+            for _, files in groupby(upload.files, lambda file: self._quorum_of(file.attributes)):
+                alike = list(files)
+                for start in range(0, len(alike), _FILES_PER_UPDATE):
+                    nursery.start_soon(self._switch, alike[start : start + _FILES_PER_UPDATE])
+
+    async def _switch(self, files: list[_SealedFile]) -> None:
+        """Set the root hashes of files in one update, and delete the local copies of those for which it succeeds."""
+        statuses = await self._set_roots(files)
+        for (attributes, root, holes, stored), status in zip(files, statuses, strict=True):
+            obj = attributes.fileid
+            try:
+                if status is None:
+                    owner = self._owner_of(attributes)
+                    _expect((await self._service.push(owner, obj, attributes.ctime, root, stored, holes)).status)
+                else:
+                    _expect(status)
+                self._store.detach(obj)
+                self._count(attributes)
+            except (_CannotPush, OSError, OperationRefused) as error:
+                self._leave(obj, error)
+
+    async def _set_roots(self, files: list[_SealedFile]) -> list[nfsstat3 | None]:
+        """Send a group of updates, and return the status of each, or None for each that must be sent again alone.
+
+        Replicas refuse a whole group for the sake of one member.
+        """
+        core = self._survey.core
+        group = Group()
+        for attributes, root, holes, stored in files:
+            obj = attributes.fileid
+            argument = pack((attributes.ctime, *new_root(holes, root, stored)))
+            call = Call(PUSH, ((obj, type_of(obj)),), argument, self._owner_of(attributes), home=obj)
+            is_added = group.add(as_member(call, WALL.now(), core.protocol), frozenset())
+            assert is_added
+        try:
+            results = unpackb(await core.update(group.call(GROUP)))
+        except OperationRefused:
+            return [None] * len(files)
+        return [parse_answer(answer).status if code in (Code.OK, Code.FAILED) else None for code, answer in results]
+
+
+def _objects_in(folder: Path) -> Iterator[int]:
+    """Yield the ids of a folder's content files.  Each subdirectory has a 256th of them."""
+    for directory in folder.glob("data/??/"):
+        with suppress(OSError):  # The listing of the replicas' objects finds these too, and each then gets its error.
+            yield from filter(None, (object_of(directory.name, name) for name in os.listdir(directory)))
+
+
+def _batches(files: list[fattr3]) -> Iterator[list[fattr3]]:
+    """Split files into batches of at most STEP_BYTES.  A larger file is a batch by itself."""
+    batch: list[fattr3] = []
+    size = 0
+    for file in files:
+        if batch and (len(batch) == _FILES_PER_BATCH or size + file.size > STEP_BYTES):
+            yield batch
+            batch = []
+            size = 0
+        batch.append(file)
+        size += file.size
+    if batch:
+        yield batch
+
+
+def _stopped(error: OSError) -> LocalError:
+    return LocalError(f"{error.strerror}; what has not been pushed stays local: push again later")
 
 
 def _expect(status: nfsstat3) -> None:

@@ -71,16 +71,21 @@ class ReferenceScan:
             await trio.sleep(min(_STEP_MAX_S, time.monotonic() - self._rested_at) * (100 / self.duty_percent - 1))
             self._rested_at = time.monotonic()
 
+    async def list_objects(self, settle: bool = False) -> Census:
+        """Fill the inventory's table ``listed``, and with ``settle`` also its table ``unsettled``."""
+        await self.require_no_load()
+        on_unsettled = self.inventory.take_unsettled if settle else None
+        census = Census(self.core, self.holders.quorums, self._report, on_unsettled, everything=settle)
+        census.on_absent = lambda obj, _: self.absent.append(obj)
+        await census.take(self.inventory.note_listed)
+        return census
+
     async def find_files(self, on_file: OnFile, settle: bool = False) -> None:
         """Call ``on_file`` for each file that exists for the whole duration of the scan.
 
         With ``settle``, first complete or cancel all half-done updates.
         """
-        await self._require_no_load()
-        on_unsettled = self.inventory.take_unsettled if settle else None
-        census = Census(self.core, self.holders.quorums, self._report, on_unsettled, everything=settle)
-        census.on_absent = lambda obj, _: self.absent.append(obj)
-        await census.take(self.inventory.note_listed)
+        census = await self.list_objects(settle)
         if settle:
             await self._settle(census.answering)
         await self._read_files("listed", on_file)
@@ -141,7 +146,8 @@ class ReferenceScan:
     async def _walk(self) -> None:
         await Walk(self.core, self.inventory, self.holders.quorums.n, self._report).from_root()
 
-    async def _require_no_load(self) -> None:
+    async def require_no_load(self) -> None:
+        """Raise LocalError while a dump is being loaded."""
         (top,) = await replies(self.core, [query_call(SUPERUSER, "attr.getattr", ROOT)])
         if top is None or not top.ok:
             raise LocalError("there is no root directory before a dump is loaded: wait for qunfs load, or run it again")

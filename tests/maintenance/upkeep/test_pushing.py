@@ -3,20 +3,25 @@ import shutil
 import time
 from collections.abc import Callable
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import trio
 
+from qunfs.client.blocks.client import BlockClient
+from qunfs.client.driver.client import QuClient
 from qunfs.client.vfs.content_store import ContentStore, mark, mark_cut, unmark
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.upkeep import pushing
 from qunfs.maintenance.upkeep.garbage_collection import collect
+from qunfs.maintenance.upkeep.inventory import BlockInventory
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.net.blocks.names import BLOCK_BYTES
-from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
-from qunfs.protocol.model.errors import LocalError
+from qunfs.objects.codes import REPLICATED
+from qunfs.protocol.model.errors import LocalError, OperationRefused
+from qunfs.protocol.model.operation import Call
 from tests.support.upkeep_cluster import UpkeepCluster, User
 
 pytestmark = pytest.mark.long
@@ -54,6 +59,9 @@ def test_files_move_as_a_mount_would_show_them(house: UpkeepCluster, tmp_path: P
         await local(user, tmp_path, b"marked", b"ab", 5, flag=mark)
         await local(user, tmp_path, b"cut", b"keep this", 4, flag=mark_cut)
         await local(user, tmp_path, b"short", b"rest", 9)
+        await local(user, tmp_path, b"missing", b"gone", 4)
+        with closing(ContentStore(tmp_path)) as store:
+            store.detach((await user.attributes(b"missing")).fileid)
         await local(user, tmp_path / "other", b"foreign", b"x", 1)
 
     async def after(user: User) -> None:
@@ -66,25 +74,129 @@ def test_files_move_as_a_mount_would_show_them(house: UpkeepCluster, tmp_path: P
     planned = house.json("contents push", "--contents", tmp_path, "--dry-run", code=4)
     done = house.json("contents push", "--contents", tmp_path, code=4)
     assert done == {**planned, "dry_run": False}
-    assert (done["files"], done["elsewhere"], list(done["left"])) == (6, 1, ["/short"])
+    assert (done["files"], done["elsewhere"], list(done["left"])) == (6, 1, ["/missing", "/short"])
     assert copies_in(tmp_path) == [b"rest"]
     house.do(after)
 
 
-@pytest.mark.parametrize("step", [(pushing.FileDraft, "store"), (MetadataService, "push"), (ContentStore, "detach")])
+async def many(user: User, folder: Path, count: int) -> dict[bytes, bytes]:
+    files = {b"%d" % number: os.urandom(100 + number) for number in range(count)}
+    for name, data in files.items():
+        await local(user, folder, name, data, len(data))
+    return files
+
+
+async def replicated(user: User) -> dict[bytes, bytes]:
+    names = [name for name in await user.names() if (await user.attributes(name)).store == REPLICATED]
+    return {name: await user.read(name) for name in names}
+
+
+async def push(user: User, folder: Path) -> pushing.PushResult:
+    with BlockInventory(user.survey.core.cluster.n) as inventory:
+        return await pushing.push(replace(user.survey, inventory=inventory), user.service, user.vault, folder, False)
+
+
+def test_small_files_share_round_trips(house: UpkeepCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    put, puts, operations = BlockClient.put, [], []
+
+    async def counted_put(blocks: BlockClient, sealed: dict[bytes, bytes]) -> None:
+        puts.append(len(sealed))
+        await put(blocks, sealed)
+
+    async def observed(user: User) -> None:
+        user.survey.core.observers.append(operations.append)
+        await push(user, tmp_path)
+
+    files = house.do(many, tmp_path, 64)
+    monkeypatch.setattr(BlockClient, "put", counted_put)
+    house.do(observed)
+    assert puts == [64]
+    assert len(operations) <= 64 // 8 + 5
+    assert (copies_in(tmp_path), house.do(replicated)) == ([], files)
+
+
+def test_memory_is_bounded_although_files_are_longer_than_told(
+    house: UpkeepCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    put, sizes = BlockClient.put, []
+
+    async def measured_put(blocks: BlockClient, sealed: dict[bytes, bytes]) -> None:
+        sizes.append(sum(map(len, sealed.values())))
+        await put(blocks, sealed)
+
+    async def before(user: User) -> None:
+        for name, data in files.items():
+            await local(user, tmp_path, name, data, 1)
+
+    files = {b"%d" % number: os.urandom(BLOCK_BYTES // 2) for number in range(8)} | {b"large": DATA}
+    house.do(before)
+    monkeypatch.setattr(pushing, "STEP_BYTES", BLOCK_BYTES)
+    monkeypatch.setattr(BlockClient, "put", measured_put)
+    house.do(push, tmp_path)
+    assert max(sizes) < 2 * BLOCK_BYTES
+    assert house.do(replicated) == files
+
+
+@pytest.mark.parametrize(
+    "step", [(BlockClient, "put"), (QuClient, "update"), (ContentStore, "detach")], ids=lambda step: step[1]
+)
 def test_a_push_that_is_broken_off_can_be_repeated(
     house: UpkeepCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: tuple[type, str]
 ) -> None:
-    def die(*_: object, **__: object) -> None:
-        raise LocalError("broken off")
+    """Each attempt gets one step further than the one before, while other batches are at any stage."""
+    original, left = getattr(*step), 0
 
-    house.do(local, tmp_path, b"file", DATA, len(DATA))
-    with monkeypatch.context() as patch:
-        patch.setattr(*step, die)
-        assert "broken off" in house.text("contents push", "--contents", tmp_path, code=1)
-    assert copies_in(tmp_path) == [DATA]
+    def die_when_due(*arguments: object) -> object:
+        nonlocal left
+        left -= 1
+        if left < 0:
+            raise LocalError("broken off")
+        return original(*arguments)
+
+    files = house.do(many, tmp_path, 16)
+    monkeypatch.setattr(pushing, "_FILES_PER_BATCH", 2)
+    monkeypatch.setattr(pushing, "_BATCHES_AT_ONCE", 2)
+    for left in range(3):  # noqa: B007 - die_when_due reads it
+        with monkeypatch.context() as patch:
+            patch.setattr(*step, die_when_due)
+            assert "broken off" in house.text("contents push", "--contents", tmp_path, code=1)
+        assert {*copies_in(tmp_path), *house.do(replicated).values()} == set(files.values())
     house.text("contents push", "--contents", tmp_path)
-    assert (copies_in(tmp_path), house.do(User.read, b"file")) == ([], DATA)
+    assert (copies_in(tmp_path), house.do(replicated)) == ([], files)
+
+
+@pytest.mark.parametrize("refuses_groups", [False, True])
+def test_a_file_that_changes_meanwhile_holds_up_no_other(
+    house: UpkeepCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, refuses_groups: bool
+) -> None:
+    put, update = BlockClient.put, QuClient.update
+
+    async def refusing(core: QuClient, call: Call) -> bytes:
+        if call.members:
+            raise OperationRefused("for the sake of one member")
+        return await update(core, call)
+
+    async def race(user: User) -> None:
+        files = await many(user, tmp_path, 6)
+        ids = {name: (await user.attributes(name)).fileid for name in files}
+        removed, changed, emptied, *others = sorted(files, key=ids.get)  # The first holds the group's answer.
+
+        async def change_and_put(*arguments: object) -> None:
+            await user.service.remove(SUPERUSER, user.service.root, removed)
+            await user.service.setattr(SUPERUSER, ids[changed], sattr3(mode=0o600))
+            await user.service.commit(SUPERUSER, ids[emptied], sattr3(size=0), None, b"", time.time_ns())
+            await put(*arguments)
+
+        with monkeypatch.context() as patch:
+            patch.setattr(BlockClient, "put", change_and_put)
+            patch.setattr(QuClient, "update", refusing if refuses_groups else update)
+            done = await push(user, tmp_path)
+        assert (done.files, len(done.left)) == (3, 3)
+        assert set(copies_in(tmp_path)) == {files[removed], files[changed], files[emptied]}
+        assert (await push(user, tmp_path)).files == 1
+        assert await replicated(user) == {name: files[name] for name in (changed, *others)} | {emptied: b""}
+
+    house.do(race)
 
 
 def test_a_long_push_outlasts_collections(

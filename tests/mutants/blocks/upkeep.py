@@ -108,7 +108,7 @@ def gc_gives_nodes_up() -> None:
 @mutant("not during a load", WHERE, f"{FAULTS}::test_nothing_goes_during_a_load", quick=False)
 def gc_runs_during_a_load() -> None:
     """The files that are still to come lose their blocks."""
-    replace(ReferenceScan._require_no_load, _nothing)
+    replace(ReferenceScan.require_no_load, _nothing)
 
 
 @mutant("delays add up", WHERE, f"{FAULTS}::test_liars_that_answer_just_in_time_are_left_out", quick=False)
@@ -129,6 +129,28 @@ def gc_overlooks_a_push() -> None:
 def pushes_have_no_anchor() -> None:
     """The beginning of a file is collected before its end is stored."""
     replace(pushing._AnchorFile.hold, _nothing)
+
+
+@mutant(
+    "blocks are stored before a local copy goes",
+    WHERE,
+    f"{PUSH}::test_a_push_that_is_broken_off_can_be_repeated",
+    quick=False,
+)
+def pushes_do_not_wait_for_blocks() -> None:
+    """A file loses its only copy."""
+    replace(pushing._Push._store_blocks, _nothing)
+
+
+@mutant(
+    "each file of a pushed group has its own status",
+    WHERE,
+    f"{PUSH}::test_a_file_that_changes_meanwhile_holds_up_no_other",
+    quick=False,
+)
+def pushes_ignore_refusals() -> None:
+    """A file that is still local loses its only copy."""
+    returns(pushing._expect, None)
 
 
 @mutant("a lost node may come back", WHERE, f"{MISSING}blocks_wait_for_a_lost_index_block", quick=False)
