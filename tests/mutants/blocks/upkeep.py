@@ -133,7 +133,7 @@ def pushes_have_no_anchor() -> None:
 
 @mutant(
     "blocks are stored before a local copy goes",
-    WHERE,
+    "docs/internals/blocks.md, pushing",
     f"{PUSH}::test_a_push_that_is_broken_off_can_be_repeated",
     quick=False,
 )
@@ -144,7 +144,7 @@ def pushes_do_not_wait_for_blocks() -> None:
 
 @mutant(
     "each file of a pushed group has its own status",
-    WHERE,
+    "docs/internals/blocks.md, pushing",
     f"{PUSH}::test_a_file_that_changes_meanwhile_holds_up_no_other",
     quick=False,
 )
