@@ -2,14 +2,16 @@
 
 import secrets
 import time
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Final
+
+import trio
 
 from qunfs.maintenance.dump.lines import ObjectMetadata
 from qunfs.maintenance.mirror.namespace import is_local
 from qunfs.maintenance.scan.walk import SUPERUSER
-from qunfs.maintenance.snapshots.restoring import DRAFT, Destination, Restore
+from qunfs.maintenance.snapshots.restoring import DRAFT, FILES_TOGETHER, Destination, Restore
 from qunfs.maintenance.snapshots.tree_diff import Change, ObjectError, Pair, Path, list_directory, pairs, path_text
 from qunfs.nfs.types import RENAME_EXCHANGE, RENAME_NOREPLACE, ftype3, nfsstat3, sattr3
 from qunfs.objects.codes import NAME_MAX
@@ -90,20 +92,23 @@ class ExactRestore(Restore):
             self._replaced = place._replace(there=None)
             await super()._restore(old, self._replaced)
 
-    async def _restore_name(self, old: int, item: ObjectMetadata, place: Destination) -> None:
+    async def _is_due(self, old: int, item: ObjectMetadata, place: Destination, there: ObjectMetadata | None) -> bool:
         live = self._spared.get(self._text(place)) if self._spared else None
         if live and (place.there or not (await self._service.link(SUPERUSER, live, place.where, place.name)).status):
             self._skip(place, _LACKS_CONTENTS)
-        else:
-            await super()._restore_name(old, item, place)
+            return False
+        return await super()._is_due(old, item, place, there)
+
+    def _is_plain_rename(self, place: Destination) -> bool:
+        return place != self._replaced
 
     async def _name(self, old: int, place: Destination, flags: int) -> None:
-        if place != self._replaced:
+        if self._is_plain_rename(place):
             await super()._name(old, place, flags)
             return
         # Rename the restored tree from its staging name before the swap.  If live files ever had a staging name, a
         # rerun would overwrite them.
-        draft, kept = place._replace(name=self._draft(old)), await self._name_to_keep(place.where, place.name)
+        draft, kept = place._replace(name=self._draft(old)), await self._name_to_keep(place)
         await self._move(draft, kept)
         if (status := await self._rename(kept, place, RENAME_EXCHANGE, live=place)) is not nfsstat3.NFS3_OK:
             await self._move(kept, draft)
@@ -116,36 +121,54 @@ class ExactRestore(Restore):
         All live entries move out before any restored one moves in, so that old and new files never mix.  Subdirectories
         that must stay in place too get their own backups.
         """
-        draft = Destination(top, self._draft(old))
-        built = await self._draft_directory(old, draft)
-        self._path.append(place.name)
+        draft = place.below(top, self._draft(old))
+        built, _ = await self._draft_directory(old, draft)
         remaining = {draft.name, *self._staying[path]}
+        files: list[tuple[int, Destination]] = []
         for name, obj in self._old.entries(old):
-            with self._reporting(Destination(top, name)):
+            inside = place.below(built, name, self._live.child(built, name))
+            with self._reporting(inside):
                 if (*path, name) in self._staying and (live := self._live.child(top, name)):
                     remaining.add(name)
-                    await self._swap_entries(obj, live, Destination(top, name, live), (*path, name))
-                else:
+                    await self._swap_entries(obj, live, place.below(top, name, live), (*path, name))
+                elif is_directory(obj):
                     remaining.add(name)  # If this name cannot be built, the live one stays.
-                    await super()._restore(obj, Destination(built, name, self._live.child(built, name)))
+                    await self._restore_tree(obj, inside)
                     remaining.remove(name)
+                else:
+                    files.append((obj, inside))
+            if len(files) == FILES_TOGETHER:
+                await self._restore_files(files)
+                files.clear()
+        await self._restore_files(files)
         names = await list_directory(self._service, top)
-        if going := [name for name in names if name not in remaining]:
-            kept, now = await self._name_to_keep(top, b""), self._live.item(top)
+        if going := {name: obj for name, obj in names.items() if name not in remaining}:
+            kept, now = await self._name_to_keep(place.below(top, b"")), self._live.item(top)
             owner = self._item(old).attributes.uid  # A different current owner may be an intruder.
             private = sattr3(mode=_KEPT_MODE, uid=owner if now and now.attributes.uid == owner else None)
             aside = self._made(await self._make_private(kept, private), kept)
             self.done.also_kept += filter(None, [self.done.kept])
             self.done.kept = self._text(kept)
-            for name in going:
-                with self._reporting(Destination(top, name)):
-                    await self._move(Destination(top, name), Destination(aside, name))
-        for name in await list_directory(self._service, built):
-            with self._reporting(Destination(top, name)):
-                await self._move(Destination(built, name), Destination(top, name))
+            await self._move_entries(going, top, aside, place)
+        await self._move_entries(await list_directory(self._service, built), built, top, place)
         with self._reporting(draft):
             self._check((await self._service.rmdir(SUPERUSER, top, draft.name)).status, draft)
         await self._finish_directory(old, top, place)
+
+    async def _move_entries(self, entries: Mapping[bytes, int], source: int, to: int, place: Destination) -> None:
+        """Move entries to another directory.  Files go together, so that the client groups their updates."""
+
+        async def move(names: Iterator[bytes]) -> None:
+            for name in names:
+                with self._reporting(place.below(source, name)):
+                    await self._move(place.below(source, name), place.below(to, name))
+
+        # Moves of directories would only make each other retry.
+        await move(name for name, obj in entries.items() if is_directory(obj))
+        files = (name for name, obj in entries.items() if not is_directory(obj))
+        async with trio.open_nursery() as nursery:
+            for _ in range(FILES_TOGETHER):
+                nursery.start_soon(move, files)
 
     def _may_link(self, old: int) -> bool:
         """Return whether to reuse the live file, which is done only to keep hard links from outside the tree."""
@@ -161,12 +184,14 @@ class ExactRestore(Restore):
         owners = (SUPERUSER.uid, self._item(old).attributes.uid)
         return is_directory(obj) and item.attributes.mode & 0o777 == _KEPT_MODE and item.attributes.uid in owners
 
-    async def _name_to_keep(self, where: int, name: bytes) -> Destination:
-        """Return an unused, timestamped name under which to keep the replaced files."""
+    async def _name_to_keep(self, place: Destination) -> Destination:
+        """Return an unused, timestamped name beside ``place``, under which to keep the replaced files."""
         suffix = stamp = KEPT + time.strftime("%Y%m%d-%H%M%S").encode()
-        while (await self._service.find(SUPERUSER, where, kept := name[: NAME_MAX - len(suffix)] + suffix)).object:
+        while True:
+            kept = place.name[: NAME_MAX - len(suffix)] + suffix
+            if not (await self._service.find(SUPERUSER, place.where, kept)).object:
+                return place._replace(name=kept, there=None)
             suffix = stamp + b"-" + secrets.token_hex(2).encode()
-        return Destination(where, kept)
 
     async def _move(self, source: Destination, to: Destination) -> None:
         self._check(await self._rename(source, to, RENAME_NOREPLACE, live=source), source)

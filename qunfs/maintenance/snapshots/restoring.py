@@ -2,14 +2,16 @@
 
 Each file and each missing directory is created under a temporary name, as a *draft*, and is renamed when it is
 complete.  So anything with a final name is complete, and an interrupted restore finds its drafts when it is rerun.
+Many directories are restored at once, and the files of each share their updates (see :mod:`chains`).
 Throughout, ``old`` refers to the snapshot and ``live`` to the current file system.
 """
 
 import stat
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
 
 import trio
 from blake3 import blake3
@@ -18,6 +20,7 @@ from qunfs.client.driver.wall_clock import WALL
 from qunfs.maintenance.dump.lines import ObjectMetadata
 from qunfs.maintenance.mirror.namespace import is_local
 from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.maintenance.snapshots import chains
 from qunfs.maintenance.snapshots.catalog import Catalog, Snapshot
 from qunfs.maintenance.snapshots.table import MalformedSnapshot
 from qunfs.maintenance.snapshots.tree_diff import (
@@ -38,22 +41,25 @@ from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.scrubbing import Scrub
 from qunfs.net.blocks.messages import NAMES_MAX
+from qunfs.nfs.name_cache_waits import WAIT_S
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import RENAME_NOREPLACE, CREATE3res, createmode3, fattr3, ftype3, nfsstat3, sattr3
+from qunfs.nfs.types import RENAME_NOREPLACE, CREATE3res, ftype3, nfsstat3, sattr3
 from qunfs.objects import acl
 from qunfs.objects.codes import REPLICATED
 from qunfs.objects.contents import is_root
 from qunfs.objects.ids import is_directory
 from qunfs.objects.state import NO_EXTENSION
 from qunfs.protocol.model.errors import LocalError
+from qunfs.protocol.model.operation import Call
 
 DRAFT: Final = b".qunfs-restore-"
 DIFFERS: Final = "it exists and differs, and is left as it is"
 _LOST_BLOCKS: Final = "the snapshot has lost some of its blocks, so it cannot be read in full"
-_AT_ONCE: Final = 32
+FILES_TOGETHER: Final = 28
+"""Number of a directory's files that are prepared at a time.  They fill four chains, since each holds seven."""
+_DIRECTORIES_AT_ONCE: Final = 32
 _LISTED_MAX: Final = 1000
 _CONFIRMED_S: Final = 60.0
-_PRIVATE: Final = sattr3(mode=0o700)
 _OK: Final = nfsstat3.NFS3_OK
 
 
@@ -100,18 +106,37 @@ class Destination(NamedTuple):
     where: int
     name: bytes
     there: int | None = None
+    above: "Destination | None" = None
+    """The directory's own name, for messages.  None for the root."""
+
+    def below(self, where: int, name: bytes, there: int | None = None) -> "Destination":
+        """Return a name in the directory ``where``, which has this name or will get it."""
+        return Destination(where, name, there, self)
 
 
-class _DirectoryFrame(NamedTuple):
-    """A directory being restored, as a frame of the traversal stack.
-
-    ``obj`` is the live directory, which may still have its temporary name.
-    """
+@dataclass(slots=True)
+class _OpenDirectory:
+    """A directory being restored.  ``obj`` is the live directory, which may still have its temporary name."""
 
     old: int
     obj: int
     place: Destination
     entries: Iterator[tuple[bytes, int]]
+    is_fresh: bool
+    """True if this run has created it, so that it is private, and has neither other entries nor a default ACL."""
+    parent: "_OpenDirectory | None" = None
+    files: list[tuple[int, Destination]] = field(default_factory=list)
+    """Entries that wait for more files to share their updates."""
+    unfinished: int = 1
+    """Number of its open subdirectories, plus one until all its files are restored."""
+
+
+class _Draft(NamedTuple):
+    """A non-directory of the snapshot that is to be created at ``place``."""
+
+    old: int
+    item: ObjectMetadata
+    place: Destination
 
 
 class PinCheck:
@@ -157,14 +182,18 @@ class Restore:
         self._head, self._overwrite, self._on_progress = head, overwrite or self._is_exact, on_progress
         self._survey, self._damaged = survey, set[int]()
         """Ids of the snapshot's files that have lost blocks."""
-        self._path: list[bytes] = []
-        """Path of the directory currently being restored."""
         self._links: dict[int, int] = {}
         """Map from each hard-linked file of the snapshot to its live counterpart."""
         self._mislinked: set[Pair] = set()
         self._shared_target: int | None = None
         """Id of a shared target directory, such as /tmp, whose owner and mode must not change."""
-        self._linking = trio.Lock()
+        self._linking: WeakValueDictionary[int, trio.Lock] = WeakValueDictionary()
+        """Map from each hard-linked file that is being restored to the lock that its names take in turn."""
+        self._reading = trio.Lock()
+        """Lock for reading more of the live file system, because walks share one list of objects to read."""
+        self._resumable: list[_OpenDirectory] = []
+        """Stack of the open directories that have unread entries and no task."""
+        self._tasks = 0
         self._is_in_place = False
         self.done: Final = RestoreResult()
 
@@ -194,10 +223,13 @@ class Restore:
         self._plan(changes(self._old, self._live, target, (along[-1], there), self._links), target, along[-1], there)
         await check_volumes(self._old, self._live, path, to, (along, found), self._is_merged)
         if approve is None or await approve(self.done.plan):
-            for depth in range(len(found), len(target)):
-                found.append(await self._make_parent(found[-1], target[:depth], along[depth]))
-            self._path = list(target[:-1])
-            await self._restore(along[-1], Destination(found[len(self._path)], target[-1] if target else b"", there))
+            place = Destination(found[0], b"")
+            for depth, name in enumerate(target, 1):
+                place = place.below(found[depth - 1], name)
+                if len(found) == depth < len(target):
+                    found.append(await self._make_parent(along[depth], place))
+            await self._restore(along[-1], place._replace(there=there))
+            await trio.sleep(WAIT_S)  # Renames in chains have not waited for the name caches of mounts.
         return self.done
 
     def _plan(self, found: Iterable[Change], target: Path, old: int, there: int | None) -> None:
@@ -208,7 +240,7 @@ class Restore:
             self._shared_target = there if has_other_owner or top.attributes.mode & stat.S_ISVTX else None
         for change in found:
             a, b = change.pair
-            if not a or self._obstacle(a, self._live.item(b)) or (b and b == self._shared_target):
+            if not a or self._obstacle(a, self._item(a), self._live.item(b)) or (b and b == self._shared_target):
                 if not any(name.startswith(DRAFT) for name in change.path[len(target) :]):
                     plan.add("leave", change)
             else:
@@ -221,9 +253,9 @@ class Restore:
         """Return whether the live directory at a path stays, and receives the snapshot's entries."""
         return True
 
-    def _obstacle(self, old: int, there: ObjectMetadata | None) -> str | None:
+    def _obstacle(self, old: int, item: ObjectMetadata, there: ObjectMetadata | None) -> str | None:
         """Return why the snapshot's object ``old`` cannot be restored over ``there``, or None if it can."""
-        if is_local(self._item(old).attributes):
+        if is_local(item.attributes):
             return "its contents were local, so the snapshot lacks them"
         if there and there.attributes.is_directory and not is_directory(old):
             return "a directory has this name, and is left as it is; move that away, or give another --to"
@@ -236,7 +268,10 @@ class Restore:
         )
 
     async def _restore(self, old: int, place: Destination) -> None:
-        await (self._restore_tree if is_directory(old) else self._restore_file)(old, place)
+        if is_directory(old):
+            await self._restore_tree(old, place)
+        else:
+            await self._restore_files([(old, place)])
 
     async def _find_damaged_files(self, old: int, live: int | None) -> None:
         """Find the snapshot's files with lost blocks, so that no live file is replaced by an unreadable one.
@@ -270,49 +305,80 @@ class Restore:
 
     # ---- directories
 
-    async def _make_parent(self, where: int, path: Path, old: int) -> int:
+    async def _make_parent(self, old: int, place: Destination) -> int:
         """Recreate a missing ancestor directory of the restored path, without its other entries."""
         await self._old.reader.alone(old)
-        self._path, place = list(path[:-1]), Destination(where, path[-1])
-        obj = await self._draft_directory(old, place)
+        obj, _ = await self._draft_directory(old, place)
         await self._restore_volume(old, obj, place)
-        self._path.append(place.name)
         await self._finish_directory(old, obj, place)
         return obj
 
     async def _restore_tree(self, old: int, place: Destination) -> None:
         """Restore a directory tree.  The traversal is iterative, because a tree can be arbitrarily deep."""
-        levels = [level] if (level := await self._enter(old, place)) else []
-        while levels:
-            level = levels[-1]
+        if top := await self._enter(old, place):
             async with trio.open_nursery() as nursery:
-                for _ in range(_AT_ONCE):
-                    name, old = next(level.entries, (b"", 0))
-                    place = Destination(level.obj, name, self._live.child(level.obj, name))
-                    if not name or is_directory(old):
-                        break
-                    nursery.start_soon(self._restore_file, old, place)
-            if not name:
-                levels.pop()
-                with self._reporting(level.place) if levels else nullcontext():
-                    await self._finish_directory(*level[:3])
-            elif is_directory(old):
-                with self._reporting(place):
-                    levels += filter(None, [await self._enter(old, place)])
-            self._on_progress(f"{self.done.made + self.done.replaced + self.done.unchanged} names restored")
+                self._offer(nursery, top)
+            await self._finish_directory(top.old, top.obj, top.place, top.is_fresh)
 
-    async def _enter(self, old: int, place: Destination) -> _DirectoryFrame | None:
-        """Start restoring a directory and return its stack frame, or None if a file that must stay has its name."""
+    def _offer(self, nursery: trio.Nursery, directory: _OpenDirectory) -> None:
+        """Leave a directory's remaining entries to the next free task."""
+        self._resumable.append(directory)
+        if self._tasks < _DIRECTORIES_AT_ONCE:
+            self._tasks += 1
+            nursery.start_soon(self._work, nursery)
+
+    async def _work(self, nursery: trio.Nursery) -> None:
+        """Restore entries until none are on offer.  Going depth first keeps the number of open directories small."""
+        while self._resumable:
+            directory = self._resumable.pop()
+            if found := await self._restore_up_to_subdirectory(directory):
+                directory.unfinished += 1
+                self._offer(nursery, directory)
+                with self._reporting(found[1]):
+                    if below := await self._enter(*found):
+                        below.parent = directory
+                        self._resumable.append(below)
+                        continue
+            await self._leave(directory)
+        self._tasks -= 1
+
+    async def _restore_up_to_subdirectory(self, directory: _OpenDirectory) -> tuple[int, Destination] | None:
+        """Go through a directory's entries, and return the next subdirectory, or None once all files are restored."""
+        for name, old in directory.entries:
+            there = None if directory.is_fresh else self._live.child(directory.obj, name)
+            place = directory.place.below(directory.obj, name, there)
+            if is_directory(old):
+                return old, place
+            directory.files.append((old, place))
+            if len(directory.files) == FILES_TOGETHER:
+                await self._restore_files(directory.files, directory.is_fresh)
+                directory.files.clear()
+        await self._restore_files(directory.files, directory.is_fresh)
+        return None
+
+    async def _leave(self, directory: _OpenDirectory) -> None:
+        """Count a part of a directory as done, and finish each directory below the top that this completes."""
+        directory.unfinished -= 1
+        while directory.parent and not directory.unfinished:
+            with self._reporting(directory.place):
+                await self._finish_directory(directory.old, directory.obj, directory.place, directory.is_fresh)
+            directory = directory.parent
+            directory.unfinished -= 1
+
+    async def _enter(self, old: int, place: Destination) -> _OpenDirectory | None:
+        """Start restoring a directory, or return None if a file that must stay has its name."""
         there = self._live.item(place.there)
         if there is None:
             place = place._replace(there=None)
         elif not there.attributes.is_directory and not self._overwrite:
             self._skip(place, DIFFERS)
             return None
-        obj = place.there if place.there and is_directory(place.there) else await self._draft_directory(old, place)
+        if place.there and is_directory(place.there):
+            obj, is_fresh = place.there, False
+        else:
+            obj, is_fresh = await self._draft_directory(old, place)
         await self._restore_volume(old, obj, place)
-        self._path.append(place.name)
-        return _DirectoryFrame(old, obj, place, self._old.entries(old))
+        return _OpenDirectory(old, obj, place, self._old.entries(old), is_fresh)
 
     async def _restore_volume(self, old: int, obj: int, place: Destination) -> None:
         """Turn a directory that takes the place of a volume into a volume, before it gets any entries."""
@@ -334,12 +400,15 @@ class Restore:
             self._check((await self._service.setattr(SUPERUSER, made.obj, private)).status, place)
         return made
 
-    async def _draft_directory(self, old: int, place: Destination) -> int:
-        """Create a directory under its temporary name, or reuse one left by an interrupted restore.  Return its id."""
+    async def _draft_directory(self, old: int, place: Destination) -> tuple[int, bool]:
+        """Create a directory under its temporary name, or reuse one left by an interrupted restore.
+
+        Return its id, and whether it is new.
+        """
         draft = self._draft(old)
-        made = await self._make_private(place._replace(name=draft), _PRIVATE)
+        made = await self._make_private(place._replace(name=draft), chains.PRIVATE)
         if made.status is not nfsstat3.NFS3ERR_EXIST:
-            return self._made(made, place)
+            return self._made(made, place), True
         found = await self._service.lookup(SUPERUSER, place.where, draft)
         owners = (SUPERUSER.uid, self._item(old).attributes.uid)
         if not (found.obj_attributes and is_directory(found.object) and found.obj_attributes.uid in owners):
@@ -347,31 +416,39 @@ class Restore:
                 f"cannot use {self._text(place._replace(name=draft))} as the staging directory: "
                 "it exists, and no restore created it; move it away"
             )
-        await self._live.read(found.object)
+        async with self._reading:
+            await self._live.read(found.object)
         for change in changes(self._old, self._live, (), (old, found.object), self._links):
             if self._is_exact and change.kind == "added" and not any(name.startswith(DRAFT) for name in change.path):
                 raise ObjectError(
                     f"cannot reuse the staging directory {self._text(place._replace(name=draft))}: "
                     "it has files that are not in the snapshot; move it away"
                 )
-        return found.object
+        return found.object, False
 
-    async def _finish_directory(self, old: int, obj: int, place: Destination) -> None:
+    async def _finish_directory(self, old: int, obj: int, place: Destination, is_fresh: bool = False) -> None:
         """Finish a directory by setting its attributes and its final name.
 
         A directory that already existed keeps its attributes, unless the restore overwrites.
         """
-        self._path.pop()
         item, was = self._item(old), self._live.item(obj)
         is_new = obj != place.there
+        # A rename cannot replace a file with a directory.
+        renaming = self._renaming(old, obj, place) if is_new and not place.there else []
+        refused = None
         if is_new or (self._overwrite and obj != self._shared_target):
-            with self._reporting(place):
-                # Remove changed values too, or old and new ones together could exceed the size limit.
-                for name, _ in set(was.xattrs if was else ()) - set(item.xattrs):
-                    self._check((await self._service.removexattr(SUPERUSER, obj, name)).status, place)
-                await self._fill(obj, (await self._service.getattr(SUPERUSER, obj)).obj_attributes, item, place)
-        if is_new:
-            if place.there:  # A rename cannot replace a file with a directory.
+            live = None if is_fresh else (await self._service.getattr(SUPERUSER, obj)).obj_attributes
+            # Remove changed values too, or old and new ones together could exceed the size limit.
+            calls = [chains.remove_xattr(obj, name) for name, _ in set(was.xattrs if was else ()) - set(item.xattrs)]
+            calls += chains.fill(obj, live.extension if live else NO_EXTENSION, item, 0)
+            refused = (await chains.run_sequences(self._survey.core, [calls + renaming])).get(0)
+            if refused and refused.call.method != chains.RENAME:
+                with self._reporting(place):
+                    self._check(refused.status, place)
+        if renaming and not refused:
+            self._count(place)
+        elif is_new:
+            if place.there:
                 self._check((await self._service.remove(SUPERUSER, place.where, place.name)).status, place)
             await self._name(old, place, RENAME_NOREPLACE)
         elif not (was and differences(item, was)) or (self._overwrite and obj == self._shared_target):
@@ -383,101 +460,136 @@ class Restore:
 
     # ---- files of all other types
 
-    async def _restore_file(self, old: int, place: Destination) -> None:
-        item = self._item(old)
-        async with self._linking if item.attributes.nlink > 1 else nullcontext():
-            with self._reporting(place):
-                await self._restore_name(old, item, place)
-                return
-            await self._service.remove(SUPERUSER, place.where, self._draft(old))
+    async def _restore_files(self, files: Iterable[tuple[int, Destination]], is_fresh: bool = False) -> None:
+        """Restore names of non-directories in one directory.  For ``is_fresh``, see :class:`_OpenDirectory`."""
+        drafts: list[_Draft] = []
+        for old, place in files:
+            if not is_fresh and self._live.child(place.where, self._draft(old)):
+                await self._remove_draft(old, place)
+            item = self._item(old)
+            there = self._live.item(place.there) if place.there else None
+            if not await self._is_due(old, item, place, there):
+                continue
+            draft = _Draft(old, item, place if there else place._replace(there=None))
+            if item.attributes.nlink > 1:
+                async with self._linking.setdefault(old, trio.Lock()):
+                    if not await self._link(draft):
+                        await self._create([draft], is_fresh)
+            else:
+                drafts.append(draft)
+        await self._create(drafts, is_fresh)
+        self._on_progress(f"{self.done.made + self.done.replaced + self.done.unchanged} names restored")
 
-    async def _restore_name(self, old: int, item: ObjectMetadata, place: Destination) -> None:
-        """Restore one name of a non-directory, unless it is unchanged or cannot be restored."""
-        there, draft = self._live.item(place.there), self._draft(old)
-        if self._live.child(place.where, draft):
-            await self._service.remove(SUPERUSER, place.where, draft)
-        if there and not differences(item, there) and (old, place.there) not in self._mislinked:
+    async def _is_due(self, old: int, item: ObjectMetadata, place: Destination, there: ObjectMetadata | None) -> bool:
+        """Return whether to restore a name, and otherwise count it as unchanged or skipped."""
+        is_same = there and not differences(item, there) and (old, place.there) not in self._mislinked
+        if is_same:
             self.done.unchanged += 1
-            if old in self._damaged:
-                self._note(place, _LOST_BLOCKS)
-        elif why := self._obstacle(old, there):
+        elif why := self._obstacle(old, item, there):
             self._skip(place, why)
-        else:
-            if old in self._damaged:
-                self._note(place, _LOST_BLOCKS)
-            if not await self._link(old, item, place, draft):
-                made = await self._create(item, place.where, draft)
-                if made.status is nfsstat3.NFS3ERR_EXIST:
-                    await self._service.remove(SUPERUSER, place.where, draft)
-                    made = await self._create(item, place.where, draft)
-                await self._fill(self._made(made, place), made.obj_attributes, item, place)
-                if item.attributes.nlink > 1:
-                    if old in self._links or (self._is_in_place and self._old.has_other_names(old)):
-                        self.done.unlinked.append(self._text(place))
-                    self._links[old] = made.obj
-            await self._name(old, place if there else place._replace(there=None), 0 if there else RENAME_NOREPLACE)
+            return False
+        if old in self._damaged:
+            self._note(place, _LOST_BLOCKS)
+        return not is_same
+
+    async def _create(self, drafts: list[_Draft], is_fresh: bool, may_retry: bool = True) -> None:
+        """Create, fill and rename files, with as few updates as they fit into."""
+        stored = await self._pinned.lately() if any(chains.has_contents(one.item) for one in drafts) else 0
+        objects: list[int] = []
+        sequences: list[list[Call]] = []
+        for old, item, place in drafts:
+            obj, creation = chains.create(self._survey.core, place.where, self._draft(old), item)
+            calls = [creation]
+            if not is_fresh and item.attributes.type != ftype3.NF3LNK:  # It may inherit from a default ACL.
+                calls.append(chains.remove_xattr(obj, acl.ACCESS_NAME))
+            objects.append(obj)
+            sequences.append(calls + chains.fill(obj, NO_EXTENSION, item, stored) + self._renaming(old, obj, place))
+        refusals = await chains.run_sequences(self._survey.core, sequences)
+        for index, draft in enumerate(drafts):
+            old, item, place = draft
+            refused = refusals.get(index)
+            if refused and refused.call.method != chains.RENAME:
+                await self._remove_draft(old, place)
+                if refused.status is nfsstat3.NFS3ERR_EXIST and may_retry:  # An earlier run has left this draft.
+                    await self._create([draft], is_fresh, may_retry=False)
+                else:
+                    with self._reporting(place):
+                        self._check(refused.status, place)
+                continue
+            if item.attributes.nlink > 1:
+                if old in self._links or (self._is_in_place and self._old.has_other_names(old)):
+                    self.done.unlinked.append(self._text(place))
+                self._links[old] = objects[index]
+            await self._finish_file(old, place, is_renamed=not refused and self._is_plain_rename(place))
+
+    async def _finish_file(self, old: int, place: Destination, *, is_renamed: bool) -> None:
+        """Count a file that a chain has renamed, or else rename its complete draft over whatever has the name now."""
+        if is_renamed:
+            self._count(place)
+            return
+        with self._reporting(place):
+            await self._name(old, place, 0 if place.there else RENAME_NOREPLACE)
+            return
+        await self._remove_draft(old, place)
+
+    async def _remove_draft(self, old: int, place: Destination) -> None:
+        await self._service.remove(SUPERUSER, place.where, self._draft(old))
 
     def _may_link(self, old: int) -> bool:
         """Return whether the unchanged live file may be reused as the target of a restored hard link."""
         return (old, old) not in self._mislinked
 
-    async def _link(self, old: int, item: ObjectMetadata, place: Destination, draft: bytes) -> bool:
-        """Create the temporary name ``draft`` as a hard link to an already restored or surviving file.
+    async def _link(self, draft: _Draft) -> bool:
+        """Restore a name as a hard link to an already restored or surviving file.
 
         Return False if there is no such file, or if it lies in another volume, has lost bytes or has too many links.
         """
-        if item.attributes.nlink > 1 and old not in self._links and self._is_in_place:
-            await self._live.reader.alone(old)
+        old, item, place = draft
+        if old not in self._links and self._is_in_place:
+            async with self._reading:
+                await self._live.reader.alone(old)
             if (survivor := self._live.item(old)) and not differences(item, survivor) and self._may_link(old):
                 self._links[old] = old
         if old not in self._links:
             return False
-        await self._service.remove(SUPERUSER, place.where, draft)
-        return (await self._service.link(SUPERUSER, self._links[old], place.where, draft)).status is _OK
-
-    async def _create(self, item: ObjectMetadata, where: int, name: bytes) -> CREATE3res:
-        kind = ftype3(item.attributes.type)
-        if kind is ftype3.NF3REG:
-            return await self._service.create(SUPERUSER, where, name, createmode3.GUARDED, _PRIVATE)
-        if kind is ftype3.NF3LNK:
-            return await self._service.symlink(SUPERUSER, where, name, sattr3(), item.target)
-        return await self._service.mknod(SUPERUSER, where, name, kind, _PRIVATE, item.attributes.rdev)
+        obj = self._links[old]
+        calls = [chains.link(obj, place.where, self._draft(old)), *self._renaming(old, obj, place)]
+        refused = (await chains.run_sequences(self._survey.core, [calls])).get(0)
+        if refused and refused.status is nfsstat3.NFS3ERR_EXIST and refused.call.method != chains.RENAME:
+            await self._remove_draft(old, place)
+            refused = (await chains.run_sequences(self._survey.core, [calls])).get(0)
+        if refused and refused.call.method != chains.RENAME:
+            return False
+        await self._finish_file(old, place, is_renamed=not refused and self._is_plain_rename(place))
+        return True
 
     # ---- helpers for both files and directories
 
-    async def _fill(self, obj: int, live: fattr3 | None, item: ObjectMetadata, place: Destination) -> None:
-        """Give a live object the extended attributes, attributes, ACLs and root hash of the snapshot's object."""
-        was, now = item.attributes, live.extension if live else NO_EXTENSION
-        for name, value in item.xattrs:
-            self._check((await self._service.setxattr(SUPERUSER, obj, name, value)).status, place)
-        # With another ACL, the mode would admit other users.  So the object is private until its ACL is right.
-        mode = was.mode if now.acl == was.acl else was.mode & ~0o077
-        same = sattr3(mode, was.uid, was.gid, None, was.atime, was.mtime)
-        if was.type == ftype3.NF3REG and was.size:
-            same, stored = same._replace(size=was.size), await self._pinned.lately()
-            done = await self._service.commit(SUPERUSER, obj, same, None, item.target, stored, more_holes=was.holes)
-        else:
-            done = await self._service.setattr(SUPERUSER, obj, same)
-        self._check(done.status, place)
-        acls = acl.as_xattrs(was.mode, was.acl, was.default_acl)
-        for name, differs in zip(acl.NAMES, (now.acl != was.acl, now.default_acl != was.default_acl), strict=True):
-            if differs:
-                self._check((await self._service.setxattr(SUPERUSER, obj, name, acls.get(name, b""))).status, place)
-        if mode != was.mode and not was.acl:  # Setting an access ACL also sets the mode.
-            self._check((await self._service.setattr(SUPERUSER, obj, sattr3(was.mode))).status, place)
+    def _is_plain_rename(self, _place: Destination) -> bool:
+        """Return whether one rename gives an object this name, so that a chain can do it in place of ``_name``."""
+        return True
+
+    def _renaming(self, old: int, obj: int, place: Destination) -> list[Call]:
+        """Return the calls with which a chain gives the draft ``obj`` its final name, if it can."""
+        if not self._is_plain_rename(place):
+            return []
+        return [chains.rename(place.where, self._draft(old), obj, place.name, place.there)]
 
     async def _name(self, old: int, place: Destination, flags: int) -> None:
         """Rename a restored object from its temporary name to its final name."""
-        where, name, there = place
+        where, name = place.where, place.name
         status = (await self._service.rename(SUPERUSER, where, self._draft(old), where, name, flags)).status
         if status is nfsstat3.NFS3ERR_EXIST and not is_directory(old):  # Another process has just created this name.
             self._links.pop(old, None)
-            await self._service.remove(SUPERUSER, where, self._draft(old))
+            await self._remove_draft(old, place)
             self._skip(place, DIFFERS)
             return
         self._check(status, place)
-        self.done.replaced += there is not None
-        self.done.made += there is None
+        self._count(place)
+
+    def _count(self, place: Destination) -> None:
+        self.done.replaced += place.there is not None
+        self.done.made += place.there is None
 
     def _draft(self, old: int) -> bytes:
         """Return an object's temporary name, which is the same in every run but unpredictable for users."""
@@ -491,11 +603,9 @@ class Restore:
     @contextmanager
     def _reporting(self, place: Destination) -> Iterator[None]:
         """Report an error that concerns only this name, instead of letting it end the restore."""
-        depth = len(self._path)
         try:
             yield
         except ObjectError as error:
-            del self._path[depth:]
             self._skip(place, str(error).removeprefix(f"{self._text(place)}: "))
 
     def _skip(self, place: Destination, why: str) -> None:
@@ -517,4 +627,8 @@ class Restore:
             raise ObjectError(f"{self._text(place)}: {status.name}; stop whatever changes it, and run this again")
 
     def _text(self, place: Destination) -> str:
-        return path_text([name for name in (*self._path, place.name) if name])
+        names = [place.name]
+        while place.above:
+            place = place.above
+            names.append(place.name)
+        return path_text([name for name in reversed(names) if name])

@@ -1,12 +1,16 @@
 """Snapshots keep ACLs, and restores set exactly those."""
 
+import secrets
+
 import pytest
 
+from qunfs.client.driver.client import QuClient
 from qunfs.maintenance.scan.walk import SUPERUSER
 from qunfs.maintenance.snapshots.tree_diff import follow, parse_path
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import fattr3
 from qunfs.objects.state import NO_EXTENSION
+from qunfs.protocol.client import update_batching
 from qunfs.protocol.model.operation import Credentials
 from tests.maintenance.snapshots.trees import below, restore, without_kept
 from tests.support.acls import ACCESS, DEFAULT, SHARED, setfacl
@@ -48,21 +52,28 @@ def test_a_restore_sets_and_removes_acls(small: SnapshotCluster, how: str) -> No
         assert restore(small, "/ --exact")["kept"] is None
 
 
+@pytest.mark.pure
 def test_a_copy_never_admits_a_user_whom_the_snapshot_refuses(small: SnapshotCluster, monkeypatch) -> None:
     small.planted()
     small.do(set_acls, ("/d/large", "u::rw u:3000: g::r m::r o::r", ACCESS), ("/d/device", "u::rw g::rw o::", ACCESS))
     small.do(set_acls, ("/d/empty", SHARED, ACCESS), ("/d/\udcff\n/small", SHARED, ACCESS))
     small.take()
     small.do(set_acls, ("/", OTHER, DEFAULT))
-    real, granted = MetadataService._update, set()
+    real, granted = QuClient.update, set()
 
-    async def watch(self, cred, method, objects, *more, **named):
-        reply = await real(self, cred, method, objects, *more, **named)
-        if method.startswith("attr.") and (found := reply.attributes(objects[0])).type.name != "NF3LNK":
-            granted.add(found.granted_to(STRANGER))
-        return reply
+    async def watch(self, call):
+        answer = await real(self, call)
+        for member in call.members:
+            if member.method.startswith("attr."):
+                found = (
+                    await MetadataService(self, 1, secrets.randbits).getattr(SUPERUSER, member.home)
+                ).obj_attributes
+                if found.type.name != "NF3LNK":
+                    granted.add(found.granted_to(STRANGER))
+        return answer
 
-    monkeypatch.setattr(MetadataService, "_update", watch)
+    monkeypatch.setattr(QuClient, "update", watch)
+    monkeypatch.setattr(update_batching, "MEMBERS_MAX", 1)  # A chain may end after any member.
     for number, path in enumerate(["/d", "/d/large", "/d/device"]):
         restore(small, f"{path} --to /{number}")
         after = small.live()

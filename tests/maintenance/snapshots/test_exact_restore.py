@@ -8,8 +8,10 @@ import pytest
 
 from qunfs.client.driver.client import QuClient
 from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.maintenance.snapshots import chains
+from qunfs.nfs.calls import changes_of
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import RENAME_EXCHANGE, SETATTR3res, createmode3, nfsstat3, sattr3
+from qunfs.nfs.types import RENAME_EXCHANGE, createmode3, nfsstat3, sattr3
 from qunfs.objects.ids import ROOT
 from tests.maintenance.snapshots.trees import add_link, below, ransom, restore, without_kept
 from tests.support.snapshot_cluster import SnapshotCluster, destroy, remove_all
@@ -169,13 +171,13 @@ def test_extended_attributes_that_traded_sizes_are_restored(small: SnapshotClust
 
 @pytest.mark.parametrize("how", ["--exact", "--overwrite"])
 def test_refused_objects_are_reported_and_the_rest_is_restored(small: SnapshotCluster, monkeypatch, how: str) -> None:
-    async def refusing(self, cred, obj, new, *more, setattr=MetadataService.setattr):
-        return SETATTR3res(nfsstat3.NFS3ERR_INVAL) if new.uid == 5 else await setattr(self, cred, obj, new, *more)
+    def invalid(new: sattr3) -> tuple:
+        return changes_of(new._replace(uid=-1) if new.uid == 5 else new)
 
     before, _ = small.planted(), small.take()
     small.do(remove_all)
     small.do(User.write, b"newer", b"")
-    monkeypatch.setattr(MetadataService, "setattr", refusing)
+    monkeypatch.setattr(chains, "changes_of", invalid)
     assert set(restore(small, f"/ {how}", code=4)["reasons"]) == {"/d", "/d/soft"}
     after = without_kept(small.live())
     assert set(after) - {"/newer"} == set(before) - {"/d/soft"}

@@ -12,9 +12,12 @@ from qunfs.client.blocks.encryption import ContentsCipher
 from qunfs.client.driver.client import QuClient
 from qunfs.cluster.times import parse_times
 from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.maintenance.snapshots import chains
 from qunfs.maintenance.upkeep.garbage_collection import collect
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
+from qunfs.objects.ids import ROOT
+from qunfs.protocol.client import update_batching
 from tests.maintenance.snapshots.trees import changes, ransom
 from tests.support.programs import said
 from tests.support.snapshot_cluster import SnapshotCluster, destroy, remove_all, running
@@ -70,6 +73,7 @@ def test_one_file_gets_its_parents_and_the_link_that_has_survived(small: Snapsho
     assert "/d/\udcff\n/small" not in after
 
 
+@pytest.mark.pure
 @pytest.mark.parametrize("overwrite", [False, True])
 def test_a_restore_that_is_killed_at_any_update_can_be_run_again(
     small: SnapshotCluster, monkeypatch, overwrite: bool
@@ -90,6 +94,7 @@ def test_a_restore_that_is_killed_at_any_update_can_be_run_again(
         with monkeypatch.context() as patch:
             left = step
             patch.setattr(QuClient, "update", until_killed)
+            patch.setattr(update_batching, "MEMBERS_MAX", 1)  # A chain may end after any member.
             try:
                 said_here(*words)
             except AssertionError:
@@ -108,10 +113,10 @@ def test_gc_beside_a_restore_just_before_the_date_takes_nothing(monkeypatch) -> 
         """Run gc with a grace that the marks have served, but that has not passed since the date."""
         runs.append(await collect(user.survey, time.time_ns() - marked_ns))
 
-    async def late(self, *arguments, commit=MetadataService.commit, **more):
+    async def late(*arguments, run=chains.run_sequences):
         await trio.sleep(max(0, until - time.time()) + 0.2)
         await trio.to_thread.run_sync(site.do, collect_old_marks)
-        return await commit(self, *arguments, **more)
+        return await run(*arguments)
 
     with running(0, times=parse_times("gc_grace=2m")) as site:
         site.do(User.write, b"f", b"wanted")
@@ -119,7 +124,7 @@ def test_gc_beside_a_restore_just_before_the_date_takes_nothing(monkeypatch) -> 
         site.do(remove_all)
         assert total(site.collect_at_once(), "pinned") >= 3
         marked_ns = time.time_ns()
-        monkeypatch.setattr(MetadataService, "commit", late)
+        monkeypatch.setattr(chains, "run_sequences", late)
         site.json("snapshot restore", "latest", "/f")
         assert [(run.servers[0].deleted, run.servers[0].pinned) for run in runs] == [(0, 0)]
         assert site.do(User.read, b"f") == b"wanted"
@@ -181,14 +186,16 @@ def test_links_hold_in_whatever_order_their_names_come_back(small: SnapshotClust
 
 
 def test_a_name_that_is_made_during_the_restore_stays(small: SnapshotCluster, monkeypatch) -> None:
-    async def after_another(self, cred, where, draft, to, name, *more, rename=MetadataService.rename):
-        await self.symlink(cred, to, name, sattr3(), b"mine")
-        return await rename(self, cred, where, draft, to, name, *more)
+    async def after_another(*arguments, run=chains.run_sequences):
+        await trio.to_thread.run_sync(
+            small.do, lambda user: user.service.symlink(SUPERUSER, ROOT, b"f", sattr3(), b"mine")
+        )
+        return await run(*arguments)
 
     small.do(User.write, b"f", b"old")
     small.take()
     small.do(remove_all)
-    monkeypatch.setattr(MetadataService, "rename", after_another)
+    monkeypatch.setattr(chains, "run_sequences", after_another)
     assert small.json("snapshot restore", "latest", "/f", code=4)["left"] == 1
     assert {path: what[0] for path, what in small.live().items() if path} == {"/f": b"mine"}
 

@@ -1,6 +1,6 @@
 """Broken pins, catalogs and reports of losses."""
 
-from qunfs.maintenance.snapshots import catalog, table
+from qunfs.maintenance.snapshots import catalog, chains, table
 from qunfs.server.blocks import pins, process, request_handler, store
 from qunfs.server.blocks.folder import DataDirectory
 from qunfs.server.blocks.index import Index
@@ -131,6 +131,24 @@ def one_server_is_believed() -> None:
 def latest_is_never_in_doubt() -> None:
     """A restore brings back an intruder's files."""
     returns(catalog.Catalog._doubt, "")
+
+
+@mutant(
+    "a rename never runs without the other members",
+    "docs/internals/snapshots.md, restoring",
+    "tests/maintenance/snapshots/test_chains.py::test_a_refused_file_gets_no_name_and_holds_up_no_other",
+)
+def refused_files_are_renamed() -> None:
+    """A file gets its name without its contents."""
+
+    async def one_by_one(real, core, sequences):
+        refusals = {}
+        for index, calls in enumerate(sequences):
+            for refused in (await real(core, [[call] for call in calls])).values():
+                refusals.setdefault(index, refused)
+        return refusals
+
+    wrap(chains.run_sequences, one_by_one)
 
 
 @mutant("a future date is not believed", READING, f"{LATEST}a_future_date_is_refused_until_a_later_snapshot_is_taken")

@@ -1,0 +1,122 @@
+"""A restore shares its updates among many files, and still names only complete ones."""
+
+import itertools
+import os
+import time
+from contextlib import suppress
+from functools import partialmethod
+
+import pytest
+import trio
+
+from qunfs.client.driver.client import QuClient
+from qunfs.maintenance.scan.walk import SUPERUSER
+from qunfs.maintenance.snapshots.restoring import DRAFT, PinCheck
+from qunfs.nfs.types import createmode3, sattr3
+from qunfs.objects.ids import ROOT
+from tests.maintenance.snapshots.trees import below, restore
+from tests.support.snapshot_cluster import SnapshotCluster, remove_all
+from tests.support.upkeep_cluster import User
+
+pytestmark = pytest.mark.full
+
+
+async def plant(user: User, directories: int, files: int, xattrs: int = 0) -> None:
+    """Fill directories in /d with files.  The first file of each gets extended attributes."""
+    service, version = user.service, await user.store(b"contents")
+    top = (await service.mkdir(SUPERUSER, ROOT, b"d", sattr3(mode=0o755))).obj
+
+    async def write(where: int, number: int) -> None:
+        obj = (await service.create(SUPERUSER, where, b"%d" % number, createmode3.GUARDED)).obj
+        new = sattr3(mode=0o644, uid=number, size=version.size)
+        await service.commit(SUPERUSER, obj, new, None, version.root, time.time_ns())
+        for key in range(0 if number else xattrs):
+            await service.setxattr(SUPERUSER, obj, b"user.%d" % key, bytes(1000))
+
+    async with trio.open_nursery() as nursery:
+        for name in range(directories):
+            where = (await service.mkdir(SUPERUSER, top, b"%d" % name, sattr3(mode=0o750))).obj
+            for number in range(files):
+                nursery.start_soon(write, where, number)
+
+
+def test_files_share_updates_and_directories_do_not_wait_for_each_other(small: SnapshotCluster, monkeypatch) -> None:
+    async def counted(self, *calls, real):
+        nonlocal sent, running, most
+        sent += 1
+        running += 1
+        most = max(most, running)
+        try:
+            return await real(self, *calls)
+        finally:
+            running -= 1
+
+    directories, files = 4, 35
+    small.do(plant, directories, files)
+    small.take()
+    sent = running = most = 0
+    with monkeypatch.context() as patch:
+        for name in ("update", "query"):
+            patch.setattr(QuClient, name, partialmethod(counted, real=getattr(QuClient, name)))
+        assert restore(small, "/d --to /copy")["made"] == 1 + directories * (1 + files)
+    assert sent <= directories * files / 7 + 2 * (1 + directories) + 8
+    assert most >= directories
+    after = small.live()
+    assert below(after, "/copy") == below(after, "/d")
+
+
+@pytest.mark.parametrize("exists", [False, True], ids=["new directory", "existing directory"])
+def test_only_complete_files_have_names_after_a_kill_at_any_update(
+    small: SnapshotCluster, monkeypatch, exists: bool
+) -> None:
+    async def until_killed(self, call, real=QuClient.update):
+        nonlocal left
+        answer = await real(self, call)
+        left -= 1
+        if left < 0:
+            raise OSError(5, "killed")
+        return answer
+
+    async def lose_files(user: User) -> None:
+        top = (await user.attributes(b"d")).fileid
+        await remove_all(user, (await user.service.find(SUPERUSER, top, b"0")).object if exists else top)
+
+    small.do(plant, 1, 9, 40)  # The first file needs two chains.
+    before, _ = small.live(), small.take()
+    whole = {path.rpartition("/")[2]: what[:-1] for path, what in below_first(before).items()}
+    for allowed in itertools.count():
+        small.do(lose_files)
+        left = allowed
+        with monkeypatch.context() as patch, suppress(AssertionError):
+            patch.setattr(QuClient, "update", until_killed)
+            restore(small, "/d/0")
+        for path, what in below_first(small.live()).items():
+            name = path.rpartition("/")[2]
+            assert os.fsencode(name).startswith(DRAFT) or what[:-1] == whole[name]
+        restore(small, "/d/0")
+        assert below_first(small.live()) == below_first(before)
+        if left >= 0:
+            break
+    assert allowed >= 3
+
+
+def below_first(picture: dict) -> dict:
+    """Return the entries of the directories in /d."""
+    return {path: what for path, what in picture.items() if path.count("/") == 3}
+
+
+def test_a_refused_file_gets_no_name_and_holds_up_no_other(small: SnapshotCluster, monkeypatch) -> None:
+    async def long_ago(_self) -> int:
+        return 1
+
+    async def add_empty_files(user: User) -> None:
+        where = (await user.service.find(SUPERUSER, (await user.attributes(b"d")).fileid, b"0")).object
+        for name in (b"0 empty", b"1 empty"):
+            await user.service.create(SUPERUSER, where, name, createmode3.GUARDED)
+
+    small.do(plant, 1, 2)
+    small.do(add_empty_files)
+    small.take()
+    monkeypatch.setattr(PinCheck, "lately", long_ago)
+    assert set(restore(small, "/d/0 --to /copy", code=4)["reasons"]) == {"/copy/0", "/copy/1"}
+    assert set(below(small.live(), "/copy")) == {"", "/0 empty", "/1 empty"}
