@@ -55,19 +55,28 @@ async def run_sequences(core: QuClient, sequences: Sequence[Sequence[Call]]) -> 
                 break
         named |= chain.fresh
         try:
-            ran, _, answer = msgpack.unpackb(await core.update(chain.call(CHAIN)))
+            ran, status = await _send(core, chain)
         except NoRoom:
             return refusals | {index: Refused(call, nfsstat3.NFS3ERR_NOSPC) for index, call in reversed(waiting)}
         del waiting[:ran]
-        if ran < len(chain.members):
+        if status is not None:
             index, call = waiting.pop(0)
-            if not answer:
-                raise OperationRefused(f"replicas refused the argument of {call.method}")
-            status = parse_answer(answer).status
             if status is not nfsstat3.NFS3_OK:  # A member that had nothing to do stops a chain too.
                 refusals[index] = Refused(call, status)
                 waiting = [one for one in waiting if one[0] != index]
     return refusals
+
+
+async def _send(core: QuClient, chain: Group) -> tuple[int, nfsstat3 | None]:
+    """Return how many members of a chain took effect, and the status of the one that stopped it, if any."""
+    if not chain.members:  # The next call fits into no update, so its value is from a forged snapshot.
+        return 0, nfsstat3.NFS3ERR_INVAL
+    ran, _, answer = msgpack.unpackb(await core.update(chain.call(CHAIN)))
+    if ran == len(chain.members):
+        return ran, None
+    if not answer:
+        raise OperationRefused(f"replicas refused the argument of {chain.members[ran].method}")
+    return ran, parse_answer(answer).status
 
 
 def create(core: QuClient, where: int, name: bytes, item: ObjectMetadata) -> tuple[int, Call]:

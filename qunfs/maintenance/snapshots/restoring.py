@@ -41,6 +41,7 @@ from qunfs.maintenance.upkeep.job_clock import JobClock
 from qunfs.maintenance.upkeep.reference_scan import ReferenceScan
 from qunfs.maintenance.upkeep.scrubbing import Scrub
 from qunfs.net.blocks.messages import NAMES_MAX
+from qunfs.nfs.calls import NEAR_MAX
 from qunfs.nfs.name_cache_waits import WAIT_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import RENAME_NOREPLACE, CREATE3res, ftype3, nfsstat3, sattr3
@@ -127,6 +128,8 @@ class _OpenDirectory:
     parent: "_OpenDirectory | None" = None
     files: list[tuple[int, Destination]] = field(default_factory=list)
     """Entries that wait for more files to share their updates."""
+    subdirectories: int = 0
+    """Number of those that have been met so far."""
     unfinished: int = 1
     """Number of its open subdirectories, plus one until all its files are restored."""
 
@@ -332,15 +335,29 @@ class Restore:
         while self._resumable:
             directory = self._resumable.pop()
             if found := await self._restore_up_to_subdirectory(directory):
-                directory.unfinished += 1
-                self._offer(nursery, directory)
-                with self._reporting(found[1]):
-                    if below := await self._enter(*found):
-                        below.parent = directory
-                        self._resumable.append(below)
-                        continue
-            await self._leave(directory)
+                await self._descend(nursery, directory, *found)
+            else:
+                await self._leave(directory)
         self._tasks -= 1
+
+    async def _descend(self, nursery: trio.Nursery, parent: _OpenDirectory, old: int, place: Destination) -> None:
+        """Open a subdirectory for this task, and offer the rest of its parent to others."""
+        parent.unfinished += 1
+        parent.subdirectories += 1
+        # Subdirectories share their parent's quorum until a reply shows that it has NEAR_MAX of them.
+        must_wait = parent.subdirectories <= NEAR_MAX
+        if not must_wait:
+            self._offer(nursery, parent)
+        below = None
+        with self._reporting(place):
+            below = await self._enter(old, place)
+        if must_wait:
+            self._offer(nursery, parent)
+        if below:
+            below.parent = parent
+            self._resumable.append(below)
+        else:
+            await self._leave(parent)
 
     async def _restore_up_to_subdirectory(self, directory: _OpenDirectory) -> tuple[int, Destination] | None:
         """Go through a directory's entries, and return the next subdirectory, or None once all files are restored."""
