@@ -23,6 +23,22 @@ IN_ONE_ROW: Final = 3
 """Value of ``HeldObject.lies`` for an idle object that is compressed into one row (:mod:`idle_compression`)."""
 _BARRIER: Final = Kind.BARRIER
 _NOTHING: Final[Difference] = {}
+_SAVED_ROWS_MAX: Final = 12
+_SAVED_BYTES_MAX: Final = 1024
+"""Limits on a state that stays in memory after a checkpoint.  A file has four rows, of about 500 bytes in all."""
+
+
+def _if_small(rows: dict[bytes, bytes | None]) -> dict[bytes, bytes | None] | None:
+    """Return the rows that exist, or None if they are too many or too long to keep."""
+    kept: dict[bytes, bytes | None] = {}
+    size = 0
+    for key, value in rows.items():
+        if value is not None:
+            kept[key] = value
+            size += len(key) + len(value)
+            if size > _SAVED_BYTES_MAX or len(kept) > _SAVED_ROWS_MAX:
+                return None
+    return kept
 
 
 class HeldObject:
@@ -52,6 +68,7 @@ class HeldObject:
         "recorded",
         "redo",
         "rows",
+        "saved",
         "stored",
         "tree",
         "unmeasured",
@@ -81,6 +98,8 @@ class HeldObject:
         """Sorted cache of some keys of ``rows``; see :class:`~qunfs.protocol.store.interface.Overlay`."""
         self.memo: dict[bytes, bytes | None] | None = None
         """Read cache of a few stored rows of the head, kept while the object is dirty."""
+        self.saved: dict[bytes, bytes | None] | None = None
+        """A copy of all stored rows of a small state that this process has written, which spares reading them back."""
         self.gone: set[bytes] | None = None
         """Packed timestamps of dropped versions whose stored records have yet to be deleted."""
         self.added: Version | None = None
@@ -93,7 +112,7 @@ class HeldObject:
         self.is_large: bool | None = None
         """True once the state has been found large enough to keep more versions, or None if it was never measured."""
         self.unmeasured = 0
-        """Bytes of versions added since the state was last measured, which bound its growth."""
+        """An upper bound on the bytes by which the state has grown since it was last measured."""
         self.take(history)
 
     def take(self, history: ReplicaHistory) -> None:
@@ -133,7 +152,7 @@ class HeldObject:
         self.apart = (*[other for other in self.apart if other is not ground], left)
         self.prefix, self.tree.root, self.rows, self.keys = ground.prefix, ground.root, ground.rows, ground.keys
         self.stored = self.moved = True
-        self.memo = None
+        self.memo = self.saved = None
         return ground.at
 
     def record(self, version: Version, parent: bytes, answer: bytes, changes: FlatChanges) -> int:
@@ -167,8 +186,11 @@ class HeldObject:
             headers.append((key_of(PACKED, self.obj), None))
         if self.apart or self.moved:
             self._take_grounds(headers, states)
+        saved = self.saved if self.stored else {}
         for key, value in self.rows.items():
-            states.append((prefix + key, value))
+            if saved is None or saved.get(key) != value:
+                states.append((prefix + key, value))
+        self.saved = None if saved is None else _if_small({**saved, **self.rows})
         prefix = self.record_prefix
         for version in tree.versions.values():
             record = version.record

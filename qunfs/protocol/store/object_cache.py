@@ -202,10 +202,9 @@ class ObjectCache:
         if lt == ZERO_TIMESTAMP:
             rows: Rows = self._genesis if known.obj in self._genesis_objects else NO_ROWS
             return Overlay(rows, key_of(STATE, known.obj), _NOTHING, known.tree.versions.get(lt))
+        if lt == known.head.lt:
+            return self._open_head(known)
         rows = self._rows if known.stored else NO_ROWS
-        version = known.head
-        if lt == version.lt:
-            return Overlay(rows, known.prefix, known.rows, version, known.keys)
         version = self._find(known, lt)
         ground = known.ground_of(version) if known.apart else None
         if ground is not None:
@@ -215,6 +214,16 @@ class ObjectCache:
         under = dict(known.rows)
         under.update({key: value for key, (_, value) in self._changes(known, known.head, version).items()})
         return Overlay(rows, known.prefix, under, version)
+
+    def _open_head(self, known: HeldObject) -> Overlay:
+        """Return an overlay on the current version, which reads as few stored rows as possible."""
+        if not known.stored:
+            return Overlay(NO_ROWS, known.prefix, known.rows, known.head, known.keys)
+        if known.saved is not None:
+            return Overlay(NO_ROWS, known.prefix, {**known.saved, **known.rows}, known.head)
+        if known.memo is None and known.dirty:
+            known.memo = {}
+        return Overlay(self._rows, known.prefix, known.rows, known.head, known.keys, known.memo)
 
     def _find(self, known: HeldObject, lt: LogicalTimestamp) -> Version:
         version = known.tree.versions.get(lt)

@@ -51,7 +51,6 @@ from qunfs.protocol.store.cached_object import AWAKE, HeldObject
 from qunfs.protocol.store.call_log import KEPT, LENGTH, calls_in
 from qunfs.protocol.store.interface import (
     KEY_BYTES_MAX,
-    NO_ROWS,
     Building,
     Changes,
     Difference,
@@ -112,6 +111,8 @@ _KEEP_ALL: Final = 1 << 30
 """The limit on old versions that is logged while large objects keep extra ones, on which later calls may build."""
 _UNNEEDED_GROUNDS_MAX: Final = 1
 """Number of fetched large states that an object keeps, besides the newest, although its history does not use them."""
+_ROW_BYTES: Final = 8
+"""Allowance for each row when growth is estimated, so that a state of many short rows is measured early."""
 _ZERO_KIND: Final = Kind.ZERO
 _pack_length: Final = LENGTH.pack
 _pack_kept: Final = KEPT.pack
@@ -229,14 +230,6 @@ class VersionStore(PruningObjectCache):
             known = self._load(obj)
         else:
             known.used = True  # Setting it here is enough, because every request opens its objects.
-        head = known.head
-        # Usual case: the current version, unless it is the tree's root, which may be the initial version.
-        if lt == head.lt and head.parent is not None:
-            if not known.stored:
-                return Overlay(NO_ROWS, known.prefix, known.rows, head, known.keys)
-            if known.memo is None and known.dirty:
-                known.memo = {}
-            return Overlay(self._rows, known.prefix, known.rows, head, known.keys, known.memo)
         return self._open(known, lt)
 
     def answer(self, obj: int, lt: LogicalTimestamp) -> bytes | None:
@@ -293,6 +286,7 @@ class VersionStore(PruningObjectCache):
         version = known.tree.add_root(lt)
         self._waiting += known.record(version, version.wire, answer, NO_CHANGES)
         known.apart += (Ground(building.prefix, version, version, building.rows, []),)
+        known.unmeasured += version.size
         self._account_for(known, version)
         self._areas.finish(building)
 
@@ -313,6 +307,7 @@ class VersionStore(PruningObjectCache):
         record = version.record
         assert record is not None
         self._calls += (known.record_prefix, version.wire, _pack_length(len(record)), record)
+        known.unmeasured += _growth(changes)
         self._account_for(known, version)
         if len(tree.held) - known.recorded > self._kept_max + 1:  # The version just added does not count.
             self._collect(known, version)
@@ -324,7 +319,6 @@ class VersionStore(PruningObjectCache):
             version.stored = True
             self._waiting -= 1
         self._cached += 1
-        known.unmeasured += version.size
         if not known.dirty:
             self._mark_dirty(known)
 
@@ -602,6 +596,19 @@ class VersionStore(PruningObjectCache):
             raise
         self._calls, self._keeps_extra = [], False
         self._forget(None)
+
+
+def _growth(changes: FlatChanges) -> int:
+    """Return the bytes by which changes enlarge a state, or 0 if they shrink it."""
+    growth = 0
+    for at in range(0, len(changes), 3):
+        key, old, new = changes[at], changes[at + 1], changes[at + 2]
+        assert key is not None
+        if old is not None:
+            growth -= _ROW_BYTES + len(key) + len(old)
+        if new is not None:
+            growth += _ROW_BYTES + len(key) + len(new)
+    return max(growth, 0)
 
 
 def _new_values(

@@ -631,14 +631,27 @@ def _update(store: VersionStore, time: int, changes: dict[bytes, bytes | None]) 
     store.set_history(OBJECT, records(time))
 
 
+def test_a_small_state_is_not_read_back_after_a_checkpoint():
+    rows = CountingRows()
+    store = VersionStore(rows, GENESIS)
+    for time, mark in enumerate((b"one", None, b"one", b"other"), 1):
+        _update(store, time, {b"mark": mark, b"same": b"same"})
+        store.checkpoint()
+        rows.reset()
+        assert store.open(OBJECT, record(time).lt).get(b"mark") == mark
+        assert rows.gets == 0
+        restarted = VersionStore(rows, GENESIS).open(OBJECT, record(time).lt)
+        assert (restarted.get(b"mark"), restarted.get(b"same")) == (mark, b"same")
+
+
 def test_short_rows_of_a_busy_object_are_read_once_between_checkpoints():
     rows = CountingRows()
     store = VersionStore(rows, GENESIS)
     for time, mark in ((1, None), (3, b"one"), (5, b"other"), (7, None)):
-        _update(store, time, {b"mark": mark, b"long": bytes(1000)})
+        _update(store, time, {b"mark": mark, b"long": bytes(2000)})
         store.checkpoint()
         _update(store, time + 1, {b"count": bytes(time)})
-        for key, value, reads in ((b"mark", mark, 1), (b"long", bytes(1000), 3)):
+        for key, value, reads in ((b"mark", mark, 1), (b"long", bytes(2000), 3)):
             rows.reset()
             assert [store.open(OBJECT, record(time + 1).lt).get(key) for _ in range(3)] == [value] * 3
             assert rows.gets == reads
