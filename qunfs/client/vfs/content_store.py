@@ -73,6 +73,8 @@ Earlier releases reused content files, so a stamp may be that of another object.
 _TIMESTAMP_SLACK_NS: Final = 10_000_000
 """Maximum amount by which a content file's mtime may be later than the time sent to the replicas for that write."""
 _OUTDATED_BYTES_MAX: Final = 1 << 30
+_UNLINKED_AT_ONCE_BYTES: Final = 64 * 1024
+"""Size up to which dropping a file's cached pages costs less than waking the freeing thread."""
 
 
 class FolderInUse(LocalError):
@@ -114,6 +116,8 @@ class ContentStore:
             self._spare = os.fspath(self.pinned / "spare")
             self._delete_leftovers()
             self._aside: dict[int, str] = {}
+            self._never_synced: set[int] = set()
+            """The objects in ``_aside`` that were never synced, and so are unlikely to have disk blocks to free."""
             self._numbers = count()
             self.freeing: Final = BackgroundFreer()
             self._was_read_only = False
@@ -255,25 +259,36 @@ class ContentStore:
 
     def set_aside(self, obj: int) -> None:
         """Move a removed object's content file to ``spare/`` until it is discarded or detached, or the next start."""
+        is_never_synced = self.syncing.ends.get(obj) == 0
         self.syncing.removed(obj)
         if obj not in self._aside:
             with contextlib.suppress(OSError):  # The file does not exist, or else stays in data/.
                 aside = f"{self._spare}/removed-{next(self._numbers)}{self.index.name(obj).suffix}"
                 os.rename(self._path(obj), aside)
                 self._aside[obj] = aside
+                if is_never_synced:
+                    self._never_synced.add(obj)
                 self.index.forget(obj)
 
     def discard(self, obj: int) -> None:
-        """Delete an object's contents, and leave the unlinking to the freeing thread."""
+        """Delete an object's contents.  If that may wait for the disk, leave the unlinking to the freeing thread."""
         self.set_aside(obj)
-        if obj in self._aside:
-            self.freeing.later(_unlink, self._aside.pop(obj))
-        else:
+        if obj not in self._aside:
             self.detach(obj)
+            return
+        path = self._aside.pop(obj)
+        if obj in self._never_synced:
+            self._never_synced.remove(obj)
+            with suppress(OSError):  # The thread tries again, and logs the error.
+                if os.lstat(path).st_size <= _UNLINKED_AT_ONCE_BYTES:
+                    os.unlink(path)
+                    return
+        self.freeing.later(_unlink, path)
 
     def detach(self, obj: int) -> None:
         """Unlink an object's content file.  Open descriptors stay valid, and closing the last one frees the blocks."""
         path = self._aside.pop(obj, self._path(obj))
+        self._never_synced.discard(obj)
         self.syncing.removed(obj)
         with contextlib.ExitStack() as afterwards:
             with contextlib.suppress(OSError):  # The file does not exist, or descriptors have run out.

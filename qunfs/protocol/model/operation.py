@@ -617,7 +617,7 @@ def _sound_groups(groups: tuple[Any, ...]) -> bool:
     return len(groups) <= _GROUPS_MAX and set(map(type, groups)) == {int} and min(groups) >= 0 and max(groups) < _ID_END
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # Freezing it would make each call four times as slow to construct.
 class Call:
     """A query or update as an application submits it to the client: a method on objects, as (id, type) in any order."""
 

@@ -98,6 +98,18 @@ async def test_the_thread_frees_and_statfs_waits_for_it(m, how):
         assert (room.f_blocks - room.f_bfree) * room.f_frsize < MIB
 
 
+@pytest.mark.parametrize("how", ["unlink", "forget"])
+@pytest.mark.parametrize("is_synced", [False, True])
+async def test_a_small_file_needs_the_thread_only_if_it_has_been_synced(m, small, how, is_synced):
+    obj = await m.create(b"big")
+    await m.put(obj, b"small")
+    if is_synced:
+        await m.store.syncing.sync_all()
+    with lagging(m):
+        await remove(m, obj, how)
+        assert len(os.listdir(small / "contents/spare")) == is_synced
+
+
 async def test_the_last_close_leaves_it_to_the_thread_although_that_is_idle(m):
     obj = await big(m)
     handle = await m.open(obj)
