@@ -339,7 +339,9 @@ def main(path: str, module: str, *arguments: str) -> None:
 
     def connection(owner: Any, sock: socket.socket, channel: Any, decoder: Any, peer: Any) -> Connection:
         clocked = sock if channel is None else wrap(owner, sock, peer.kind == "server")
-        return Connection(owner, clocked, channel, decoder, peer)
+        made = Connection(owner, clocked, channel, decoder, peer)
+        made.shares_processors = False  # Each process stands for a machine.
+        return made
 
     class Popen(subprocess.Popen[bytes]):
         def __init__(self, command: Any, *more: Any, **options: Any) -> None:

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 from qunfs.net.frames import FrameDecoder, frame_header
 from qunfs.net.limits import NetworkLimits
-from qunfs.net.tcp import CUT, Traffic, is_cut, limit_rate, traffic
+from qunfs.net.tcp import CUT, Traffic, is_cut, is_within_machine, limit_rate, traffic
 from qunfs.net.tls import Peer, TlsChannel
 from qunfs.net.version_negotiation import PeerVersions
 from qunfs.protocol.model.errors import MalformedMessage
@@ -92,6 +92,7 @@ class Connection:
         "peer",
         "protocol",
         "sharers",
+        "shares_processors",
     )
 
     def __init__(
@@ -100,6 +101,8 @@ class Connection:
         """Wrap an authenticated socket.  ``channel`` is None for a local peer, whose traffic is unencrypted."""
         self.peer = peer
         self.local = channel is None
+        self.shares_processors = self.local or is_within_machine(sock)
+        """True if the peer runs on this machine, whatever the transport."""
         self.closed = False
         self.bytes_in = 0
         self.bytes_out = 0

@@ -78,6 +78,14 @@ def limit_rate(sock: socket.socket, bytes_per_s: float) -> None:
         sock.setsockopt(socket.SOL_SOCKET, _SO_MAX_PACING_RATE, int(bytes_per_s) if bytes_per_s < 2**31 else -1)
 
 
+def is_within_machine(sock: socket.socket) -> bool:
+    """Return whether both ends of a TCP connection have the same address."""
+    try:
+        return bool(sock.getpeername()[0] == sock.getsockname()[0])
+    except OSError:
+        return False
+
+
 def is_cut(sock: socket.socket) -> bool:
     """Return whether a socket has had so many unanswered packets that it should be aborted.
 

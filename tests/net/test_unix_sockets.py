@@ -165,6 +165,7 @@ def test_both_transports_side_by_side(bench: Any) -> None:
     far.reactor.dial(server.peer, "127.0.0.1", bench.ports[server.peer])
     bench.until(lambda: far.connected and len(server.connected) == 2, far, server)
     assert [c.local for c in server.connected] == [True, False]
+    assert [c.shares_processors for c in (at_near, far.connected[0])] == [True, True]
     server.react = server.echo
     at_near.send(b"near")
     far.connected[0].send(b"far")

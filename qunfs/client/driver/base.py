@@ -331,7 +331,8 @@ class ClientNetworkDriver(ABC, Generic[M]):
         self._connections[server] = connection
         self._polls[connection] = self._poll_of(connection.fileno())
         self._reached[server] = time.monotonic()
-        self._has_processor = sum(c.local for c in self._connections.values()) < len(os.sched_getaffinity(0))
+        servers_here = sum(one.shares_processors for one in self._connections.values())
+        self._has_processor = servers_here < len(os.sched_getaffinity(0))
         if self._down.pop(server, None) is not None:
             log.info("%s %d is back", self._noun, server)
         # A connection that was made with the old keys is already closed.
@@ -469,7 +470,7 @@ class ClientNetworkDriver(ABC, Generic[M]):
         """
         until = time.monotonic() + _ALONE_MAX_S
         last = self._connections.get(self._asked_last)
-        ready = self._polls[last if last is not None and last.local else None]
+        ready = self._polls[last if last is not None and last.shares_processors else None]
         awake_s = self._awake_s if self._may_stay_awake() else 0.0
         next_tick, handle_events = self._client.next_tick, self._reactor.poll
         while waiter.completion is None:
