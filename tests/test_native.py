@@ -134,3 +134,41 @@ def test_no_compiled_function_catches_two_kinds_of_errors_under_one_name() -> No
                 if len({(one.name, ast.dump(one.type)) for one in handlers}) > len({one.name for one in handlers}):
                     clashes.append(f"{module}: {function.name}")
     assert clashes == []
+
+
+MISCOMPILED = """
+from typing import Final
+
+
+class Inner:
+    def __init__(self) -> None:
+        self.flag = False
+
+
+class Outer:
+    def __init__(self) -> None:
+        self.inner: Final = Inner()
+
+    async def choose(self, first: bool, one: str, other: str) -> str:
+        return one if first or self.inner.flag else other
+"""
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("is_hot", [False, True])
+def test_a_strict_build_refuses_code_that_frees_an_unset_pointer(tmp_path, monkeypatch, capfd, is_hot):
+    """If a new mypyc compiles this sample correctly, replace it with one that is still miscompiled."""
+    mypycify = pytest.importorskip("mypyc.build").mypycify
+    (tmp_path / "sample.py").write_text(MISCOMPILED)
+    (tmp_path / "other.py").write_text("")
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv(native.PURE, "1")  # The script changes this and the path.
+    monkeypatch.setattr(sys, "path", sys.path[:])
+    monkeypatch.setattr(sys, "argv", ["build-native", "--strict"])
+    build = runpy.run_path(native.ROOT / "scripts/build-native")["_build_library"]
+    build.__globals__.update(_UNITS=1, _OPTIMIZED_PACKAGES=("sample",) if is_hot else ())
+    library, *_ = mypycify(["sample.py", "other.py"], multi_file=True, target_dir=str(tmp_path))
+    library.sources = [one for one in library.sources if "sample" in Path(one).name]
+    with pytest.raises(pytest.importorskip("setuptools.errors").CompileError):
+        build(library, str(tmp_path), tmp_path / "made")
+    assert "[-Werror=maybe-uninitialized]" in capfd.readouterr().err

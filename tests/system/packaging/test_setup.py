@@ -21,7 +21,8 @@ STUBS = {
     **dict.fromkeys(("bin/gcc", "bin/pkg-config", "bin/python3.11", "bin/uname", "scripts/fetch-prometheus"), ""),
     ".venv/bin/python": f"""{RECORD}
         case "$*" in *tomllib*) exec {sys.executable} "$@";; esac
-        case "$*" in *--check) exit 1;; *" ${{FAILS:-nothing}} "*) echo reason; exit 1;; *pip*) echo chatter;; esac""",
+        case "$*" in *--check) exit 1;; esac
+        case " $* " in *" ${{FAILS:-nothing}} "*) echo reason; exit 1;; *pip*) echo chatter;; esac""",
 }
 
 
@@ -77,7 +78,12 @@ def test_the_quick_tier_compiles_nothing_and_builds_pyfuse3_once(checkout: Path,
     calls += set_up(checkout, "--for-quick-tests")[1]
     assert (calls.count("--wheel-dir"), calls.count("--no-compile"), calls.count("build-native")) == (1, 1, 0)
     assert "pip" not in set_up(checkout, "--for-demo")[1] + set_up(checkout, "--for-quick-tests")[1]
-    assert "build-native --cache\n" in set_up(checkout, "--for-tests")[1]
+    assert "build-native --strict --cache\n" in set_up(checkout, "--for-tests")[1]
+
+
+def test_a_failed_compilation_stops_the_tests_but_not_a_user(checkout: Path) -> None:
+    set_up(checkout, FAILS="scripts/build-native")
+    set_up(checkout, "--for-tests", code=1, FAILS="scripts/build-native")
 
 
 def test_the_quick_tier_installs_only_pytest_unless_the_tools_are_there(checkout: Path) -> None:
