@@ -230,7 +230,8 @@ class NamingProcedures(Procedures):
             return Reply(nfsstat3.NFS3ERR_NOTDIR)
         for _ in range(ATTEMPTS):
             if not obj:
-                found = await self._query(cred, "dir.find", dir, name)
+                # Unlike dir.find, this brings the object's histories, without which the update needs a second attempt.
+                found = await self._query(cred, "dir.lookup", dir, name)
                 if not found.ok:
                     return await self._unless_done(cred, dir, found)
                 obj = found.result[0]

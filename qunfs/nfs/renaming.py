@@ -6,7 +6,7 @@ form a cycle together.
 """
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from qunfs.nfs.calls import ATTEMPTS, Procedures, Reply, Unsendable, not_a_directory, parse_answer, query_call
@@ -147,14 +147,18 @@ class RenameProcedures(Procedures):
         return await self._update(cred, "dir.rename", objects, argument, home=move.from_dir, more=more)
 
     async def _look_up_both(self, cred: Credentials, move: _RenameState) -> Reply | None:
-        """Look up both names and store their ids in ``move``.  Return the reply if a lookup makes the rename fail."""
+        """Look up both names and store their ids in ``move``.  Return the reply if a lookup makes the rename fail.
+
+        The lookups also bring the objects' histories, without which the update needs a second attempt.
+        """
         try:
             calls = [
-                query_call(cred, "dir.find", move.from_dir, move.from_name),
-                query_call(cred, "dir.find", move.to_dir, move.to_name),
+                query_call(cred, "dir.lookup", move.from_dir, move.from_name),
+                query_call(cred, "dir.lookup", move.to_dir, move.to_name),
             ]
         except Unsendable as error:
             return Reply(error.status)
+        calls = [replace(call, for_update=True) for call in calls]
         source, target = (parse_answer(answer.value) for answer in await self._query_all(calls))
         if not source.ok:
             return source

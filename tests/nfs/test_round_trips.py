@@ -70,6 +70,7 @@ CASES = {
     "MKNOD": lambda h, s: s.mknod(U, ROOT, b"n", ftype3.NF3FIFO, sattr3()),
     "REMOVE": lambda h, s: s.remove(U, ROOT, b"f", h.f),
     "REMOVE without the id": lambda h, s: s.remove(U, ROOT, b"f"),
+    "REMOVE of what this client has not used before": lambda h, s: h.service_of(h.stranger).remove(U, ROOT, b"f"),
     "REMOVE with an id that is no longer right": lambda h, s: s.remove(U, ROOT, b"f", h.g),
     "RMDIR": lambda h, s: s.rmdir(U, h.a, b"b", h.b),
     "RMDIR without the id": lambda h, s: s.rmdir(U, h.a, b"b"),
@@ -77,6 +78,9 @@ CASES = {
     "RENAME in a directory without the ids": lambda h, s: s.rename(U, ROOT, b"f", ROOT, b"n"),
     "RENAME to another directory": lambda h, s: s.rename(U, ROOT, b"f", h.a, b"n", 0, h.f, 0),
     "RENAME over something": lambda h, s: s.rename(U, ROOT, b"f", ROOT, b"g", 0, h.f, h.g),
+    "RENAME over what this client has not used before": lambda h, s: h.service_of(h.stranger).rename(
+        U, ROOT, b"f", ROOT, b"g"
+    ),
     "RENAME with EXCHANGE": lambda h, s: s.rename(U, ROOT, b"f", ROOT, b"g", RENAME_EXCHANGE, h.f, h.g),
     "RENAME with ids that are no longer right": lambda h, s: s.rename(U, ROOT, b"f", h.a, b"n", 0, h.g, 0),
     "RENAME of a directory into the root": lambda h, s: s.rename(U, h.a, b"b", ROOT, b"n", 0, h.b, 0),
@@ -114,6 +118,7 @@ TABLE = {
     "MKNOD": ("update", 2, 1),
     "REMOVE": ("update", 2, 1),
     "REMOVE without the id": ("update", 2, 2),
+    "REMOVE of what this client has not used before": ("update", 2, 2),
     "REMOVE with an id that is no longer right": ("update", 2, 2),
     "RMDIR": ("update", 2, 1),
     "RMDIR without the id": ("update", 2, 2),
@@ -121,6 +126,7 @@ TABLE = {
     "RENAME in a directory without the ids": ("update", 2, 2),
     "RENAME to another directory": ("update", 3, 1),
     "RENAME over something": ("update", 3, 1),
+    "RENAME over what this client has not used before": ("update", 3, 2),
     "RENAME with EXCHANGE": ("update", 3, 1),
     "RENAME with ids that are no longer right": ("update", 3, 2),
     "RENAME of a directory into the root": ("update", 4, 2),
