@@ -10,6 +10,7 @@ from hashlib import blake2b
 from typing import Final
 
 import trio
+from blake3 import blake3
 
 from qunfs.base.bounded_dict import remember
 from qunfs.nfsd.rpc import Procedure, RpcCall
@@ -27,8 +28,12 @@ def tag_of(call: RpcCall) -> bytes:
 
     Call this before the arguments are read.  The client's port is left out, because NAT may change it.
     """
+    return blake2b(_identity_of(call), digest_size=TAG_BYTES).digest()
+
+
+def _identity_of(call: RpcCall) -> bytes:
     caller = (str(call.peer.address), call.machine, call.xid, call.procedure, *(call.credentials or ()))
-    return blake2b(repr(caller).encode() + call.arguments.rest(), digest_size=TAG_BYTES).digest()
+    return repr(caller).encode() + call.arguments.rest()
 
 
 class ReplyCache:
@@ -43,8 +48,10 @@ class ReplyCache:
 
         An exception is not cached, so the retransmitted call runs again.
         """
+        # Receipts are stored, so their tags must keep their hash.  It is too slow for the data of each WRITE.
+        digest = blake3(_identity_of(call)).digest(TAG_BYTES)
         # Include the caller's privileges, so that a less privileged caller cannot get the cached reply.
-        key = (tag_of(call), call.peer.is_privileged, call.peer.uid)
+        key = (digest, call.peer.is_privileged, call.peer.uid)
         while key in self._running:
             await self._running[key].wait()
         known = self._replies.get(key)
