@@ -193,10 +193,21 @@ class FileData:
 
     async def commit(self, who: Credentials, obj: int) -> wcc_data:
         """Flush a file's unstable writes.  No permission is needed, because each write was already checked."""
+        file = self._files.find(obj)
+        if file is not None and file.dirty:
+            # Opening it again would cost a query, and the commit's update detects other clients' changes anyway.
+            basis = basis_of(file)
+            with self._files.using(obj):
+                wcc = await self._commit(file)
+            if basis is None or not basis.is_dropped:  # Otherwise only a query shows the other writer's attributes.
+                return wcc
         async with self._opened(who, obj, os.O_RDONLY, _require_regular) as handle:
-            before = self._now(handle.file)
-            await self._make_stable(handle.file)
-            return _wcc(before, before, self._now(handle.file))
+            return await self._commit(handle.file)
+
+    async def _commit(self, file: OpenFile) -> wcc_data:
+        before = self._now(file)
+        await self._make_stable(file)
+        return _wcc(before, before, self._now(file))
 
     async def setattr(
         self, who: Credentials, obj: int, new: sattr3, guard: int | None = None, require_wanted: Check = _never_late

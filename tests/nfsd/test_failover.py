@@ -94,6 +94,27 @@ async def test_unstable_writes_are_dropped_once_the_file_has_changed(
     assert ok(await old.commit(file)).verifier != written.verifier
 
 
+@pytest.mark.parametrize("servers", ["replicated", "local"], indirect=True)
+async def test_a_commit_takes_one_update_and_no_query(servers, file):
+    nfs, other = servers
+    written = ok(await nfs.put(file, b"second"))
+    before = nfs.server.core.trips
+    committed = ok(await nfs.commit(file))
+    assert nfs.server.core.trips - before == 1
+    assert committed.verifier == written.verifier
+    assert committed.wcc.after == await other.stat(file)
+    assert committed.wcc.after.size == len(b"second")
+
+
+async def test_a_commit_that_drops_writes_shows_the_other_writers_attributes(servers, file):
+    old, new = servers
+    written = ok(await old.put(file, b"older"))
+    ok(await new.put(file, b"much newer", how=FILE_SYNC))
+    committed = ok(await old.commit(file))
+    assert committed.verifier != written.verifier
+    assert committed.wcc.after == await new.stat(file)
+
+
 @pytest.mark.parametrize("behind_ns", [0, 10**9])
 async def test_a_write_has_another_time_than_a_mount_gives_in_the_same_tick(servers, file, monkeypatch, behind_ns):
     ctime = ok(await servers[0].put(file, b"x")).wcc.after.ctime
