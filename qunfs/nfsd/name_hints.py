@@ -16,9 +16,20 @@ class NameHints:
 
     def __init__(self) -> None:
         self._bound: Recent[tuple[int, bytes], int] = Recent(_NAMES_KEPT)
+        self._pages: Recent[int, list[int]] = Recent(_NAMES_KEPT)
+        """Map from each listed object to those on the same page of the listing."""
 
     def saw(self, directory: int, name: bytes, obj: int) -> None:
         self._bound.put((directory, name), obj)
 
     def of(self, directory: int, name: bytes) -> int | None:
         return self._bound.get((directory, name))
+
+    def listed(self, page: list[int]) -> None:
+        """Record the objects on one page of a listing."""
+        for obj in page:
+            self._pages.put(obj, page)
+
+    def listed_with(self, obj: int) -> list[int]:
+        """Return the objects that were last listed on one page with ``obj``, which ``rm -r`` removes next."""
+        return [other for other in self._pages.get(obj) or () if other != obj]

@@ -110,6 +110,7 @@ class QueryProcedures:
         head = self._result(grant, got.status, got.dir_attributes, got.cookieverf)
         if got.status is not _OK:
             return head
+        self._hints.listed([entry.fileid for entry in got.entries if entry.name not in (b".", b"..")])
         # Recompute how many entries fit, because the metadata service assumed shorter file handles.
         bytes_left = most - len(head) - 2 * UNIT
         entries: list[bytes] = []

@@ -37,9 +37,6 @@ class Distant(ReplicatedQu):
     def fastest_query_s(self):
         return self.round_trip_s
 
-    def can_update(self, obj):
-        return self.client.can_update(obj)
-
     async def query(self, *calls):
         return await self._ask("query", calls, partial(self.client.submit_query, calls))
 

@@ -43,6 +43,9 @@ class ReplicatedQu:
     def round_trips(self) -> int:
         return self.client.rpc.counters["round_trips"]
 
+    def can_update(self, obj: int) -> bool:
+        return self.client.can_update(obj)
+
     def removed(self, obj: int) -> None:
         self.client.removed(obj)
 
