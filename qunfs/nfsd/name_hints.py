@@ -30,6 +30,11 @@ class NameHints:
         for obj in page:
             self._pages.put(obj, page)
 
+    def unlist(self, objects: list[int]) -> None:
+        """Forget the pages on which objects were listed."""
+        for obj in objects:
+            self._pages.put(obj, [])
+
     def listed_with(self, obj: int) -> list[int]:
         """Return the objects that were last listed on one page with ``obj``, which ``rm -r`` removes next."""
         return [other for other in self._pages.get(obj) or () if other != obj]

@@ -1,6 +1,7 @@
 """What removals cost after a listing, on replicas with all of the protocol (docs/internals/nfs-server.md)."""
 
 import pytest
+import trio
 
 from qunfs.objects.genesis import genesis_rows
 from qunfs.protocol.model.errors import OperationRefused
@@ -48,3 +49,23 @@ async def test_a_refused_fetch_of_histories_fails_no_removal(listed, monkeypatch
         patch.setattr(nfs.server.core, "query", refuse)
         ok(await nfs.remove(folder, NAMES[0]))
     assert (await nfs.lookup(folder, NAMES[0])).status == "NOENT"
+
+
+async def test_a_neighbour_that_never_answers_holds_up_one_removal_briefly(listed, monkeypatch):
+    nfs, folder = listed
+    entries = ok(await nfs.readdirplus(folder, 0, 0, 8192, 8192)).entries
+    stuck = next(entry.fileid for entry in entries if entry.name == NAMES[-1])
+    real = nfs.server.core.query
+    waits = []
+
+    async def query(*calls):
+        if any(obj == stuck for call in calls for obj, _ in call.objects):
+            waits.append(calls)
+            await trio.sleep_forever()
+        return await real(*calls)
+
+    monkeypatch.setattr(nfs.server.core, "query", query)
+    with trio.fail_after(60):
+        for name in NAMES[:-1]:
+            ok(await nfs.remove(folder, name))
+    assert len(waits) == 1
