@@ -2,7 +2,7 @@
 
 from qunfs.protocol.model.errors import VersionMissing
 from qunfs.protocol.replica import acceptance
-from qunfs.protocol.store import loading, migration, version_pruning
+from qunfs.protocol.store import cached_object, loading, migration, version_pruning
 from qunfs.protocol.store.cached_object import HeldObject
 from qunfs.protocol.store.versions import VersionStore
 from tests.mutants.mutant import mutant
@@ -10,6 +10,7 @@ from tests.mutants.patching import replace, returns, wrap
 
 SKIP = "docs/internals/protocol.md, skip rule"
 KEPT = "docs/internals/protocol.md, kept versions"
+SMALL = "docs/internals/protocol.md, small states"
 RESTING = "docs/internals/protocol.md, idle objects"
 DAMAGE = "docs/internals/protocol.md, damaged objects"
 FORMATS = "docs/reference/formats.md, formats"
@@ -17,6 +18,7 @@ FORMATS = "docs/reference/formats.md, formats"
 RULES = "tests/protocol/replica/test_acceptance.py"
 VERSIONS = "tests/protocol/store/test_versions.py"
 FORGETTING = "tests/protocol/store/test_version_pruning.py"
+LARGE = "tests/protocol/store/test_large_states.py"
 DAMAGED = "tests/protocol/replica/test_guarded_store.py"
 RELEASED = "tests/compat/released/test_replicas.py"
 
@@ -158,3 +160,22 @@ def rest_overtakes_changes() -> None:
         return known
 
     wrap(VersionStore._read, stay_about_to_rest)
+
+
+@mutant("only a small state is copied", SMALL, f"{VERSIONS}::test_a_state_that_outgrows_its_copy_is_read_from_the_rows")
+def states_of_any_size_are_copied() -> None:
+    """A client makes a replica keep whole directories in memory."""
+    replace(cached_object._if_small, dict)
+
+
+@mutant("a fetched state ends the copy", SMALL, f"{LARGE}::test_a_built_state_replaces_the_copy_of_a_small_one")
+def the_copy_outlives_its_state() -> None:
+    """A replica that has caught up answers from the state that it had before."""
+
+    def keep_the_copy(real, self, version, old):
+        saved = self.saved
+        at = real(self, version, old)
+        self.saved = saved
+        return at
+
+    wrap(HeldObject.stand_below, keep_the_copy)

@@ -174,6 +174,19 @@ def test_a_head_that_was_built_and_a_base_that_was_not() -> None:
     assert [key for key, _ in rows.scan(b"r", b"t")] == [b"s" + (1).to_bytes(8, "big") + b"e"]
 
 
+def test_a_built_state_replaces_the_copy_of_a_small_one() -> None:
+    rows = MemoryRows()
+    store = VersionStore(rows, {})
+    store.add_version(OBJ, timestamp(1), ZERO_TIMESTAMP, {b"old": b"1"}, b"")
+    accept(store, 1)
+    store.checkpoint()
+    built(store, 2, {b"new": b"2"})
+    accept(store, 2)
+    store.checkpoint()
+    for one in (store, VersionStore(rows, {})):
+        assert dict(one.open(OBJ, timestamp(2)).scan()) == {b"new": b"2"}
+
+
 def test_what_is_fetched_in_vain_does_not_pile_up() -> None:
     rows = MemoryRows()
     store = VersionStore(rows, GENESIS, Limits(versions_kept_per_object=2))

@@ -644,6 +644,22 @@ def test_a_small_state_is_not_read_back_after_a_checkpoint():
         assert (restarted.get(b"mark"), restarted.get(b"same")) == (mark, b"same")
 
 
+@pytest.mark.parametrize(("count", "size"), [(13, 1), (1, 1024)], ids=["many rows", "a long row"])
+def test_a_state_that_outgrows_its_copy_is_read_from_the_rows(count, size):
+    rows = CountingRows()
+    store = VersionStore(rows, GENESIS)
+    _update(store, 1, {b"first": b"1"})
+    store.checkpoint()
+    more = {b"%d" % number: bytes(size) for number in range(count)}
+    _update(store, 2, more)
+    store.checkpoint()
+    rows.reset()
+    state = store.open(OBJECT, record(2).lt)
+    assert state.get(b"first") == b"1"
+    assert rows.gets == 1
+    assert dict(state.scan()) == {b"first": b"1", **more}
+
+
 def test_short_rows_of_a_busy_object_are_read_once_between_checkpoints():
     rows = CountingRows()
     store = VersionStore(rows, GENESIS)
