@@ -319,9 +319,33 @@ class Restore:
     async def _restore_tree(self, old: int, place: Destination) -> None:
         """Restore a directory tree.  The traversal is iterative, because a tree can be arbitrarily deep."""
         if top := await self._enter(old, place):
+            if not top.is_fresh:
+                self._find_links_in_drafts(old, top.obj)
             async with trio.open_nursery() as nursery:
                 self._offer(nursery, top)
             await self._finish_directory(top.old, top.obj, top.place, top.is_fresh)
+
+    def _find_links_in_drafts(self, old: int, live: int) -> None:
+        """Find the hard-linked files that an interrupted restore has left in the drafts below a directory.
+
+        This cannot wait until each draft is opened, because another directory may need the file first.
+        """
+        pending = [(old, live, False)]
+        while pending:
+            old, live, is_in_draft = pending.pop()
+            for name, entry in self._old.entries(old):
+                if is_directory(entry):
+                    named = self._live.child(live, name) or 0
+                    draft = self._live.child(live, self._draft(entry)) or 0
+                    if is_directory(named):
+                        pending.append((entry, named, is_in_draft))
+                    elif is_directory(draft):
+                        pending.append((entry, draft, True))
+                elif is_in_draft and self._item(entry).attributes.nlink > 1:
+                    named = self._live.child(live, name) or 0
+                    there = self._live.item(named)
+                    if there and not differences(self._item(entry), there):
+                        self._links.setdefault(entry, named)
 
     def _offer(self, nursery: trio.Nursery, directory: _OpenDirectory) -> None:
         """Leave a directory's remaining entries to the next free task."""

@@ -11,7 +11,7 @@ import trio
 
 from qunfs.client.driver.client import QuClient
 from qunfs.maintenance.scan.walk import SUPERUSER
-from qunfs.maintenance.snapshots.restoring import DRAFT, PinCheck
+from qunfs.maintenance.snapshots.restoring import DRAFT, PinCheck, Restore
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from tests.maintenance.snapshots.trees import below, restore
@@ -98,6 +98,39 @@ def test_only_complete_files_have_names_after_a_kill_at_any_update(
         if left >= 0:
             break
     assert allowed >= 3
+
+
+@pytest.mark.parametrize("top", ["/d", "/copy"], ids=["existing directory", "new directory"])
+def test_a_rerun_links_to_a_file_in_a_later_directorys_draft(small: SnapshotCluster, monkeypatch, top: str) -> None:
+    async def child(user: User, where: int, name: bytes) -> int:
+        return (await user.service.find(SUPERUSER, where, name)).object
+
+    async def link(user: User) -> None:
+        top = await child(user, ROOT, b"d")
+        file = await child(user, await child(user, top, b"1"), b"0")
+        await user.service.link(SUPERUSER, file, await child(user, top, b"0"), b"link")
+
+    async def lose_files(user: User) -> None:
+        await remove_all(user, await child(user, ROOT, b"d"))
+
+    async def never(*_arguments) -> None:
+        pass
+
+    async def all_but_the_link(self, files, *rest, real=Restore._restore_files) -> None:
+        await real(self, [(old, place) for old, place in files if place.name != b"link"], *rest)
+
+    small.do(plant, 2, 1)
+    small.do(link)
+    before, _ = small.live(), small.take()
+    small.do(lose_files)
+    with monkeypatch.context() as patch:  # A kill can come while the second directory is ahead of the first.
+        patch.setattr(Restore, "_finish_directory", never)
+        patch.setattr(Restore, "_restore_files", all_but_the_link)
+        restore(small, f"/d --to {top}")
+    restore(small, f"/d --to {top}")
+    after = small.live()
+    assert below(after, top).keys() == below(before, "/d").keys()
+    assert after[f"{top}/0/link"][-1] == {f"{top}/0/link", f"{top}/1/0"}
 
 
 def below_first(picture: dict) -> dict:

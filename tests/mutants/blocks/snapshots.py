@@ -1,6 +1,6 @@
 """Broken pins, catalogs and reports of losses."""
 
-from qunfs.maintenance.snapshots import catalog, chains, table
+from qunfs.maintenance.snapshots import catalog, chains, restoring, table
 from qunfs.server.blocks import pins, process, request_handler, store
 from qunfs.server.blocks.folder import DataDirectory
 from qunfs.server.blocks.index import Index
@@ -149,6 +149,16 @@ def refused_files_are_renamed() -> None:
         return refusals
 
     wrap(chains.run_sequences, one_by_one)
+
+
+@mutant(
+    "a rerun first finds the hard-linked files in all drafts",
+    "docs/internals/snapshots.md, restoring",
+    "tests/maintenance/snapshots/test_chains.py::test_a_rerun_links_to_a_file_in_a_later_directorys_draft",
+)
+def drafts_are_found_late() -> None:
+    """Two names of one file become two files."""
+    returns(restoring.Restore._find_links_in_drafts, None)
 
 
 @mutant("a future date is not believed", READING, f"{LATEST}a_future_date_is_refused_until_a_later_snapshot_is_taken")
