@@ -24,6 +24,7 @@ from qunfs.objects.naming import CREATE
 from qunfs.objects.state import Extension
 from qunfs.protocol.client.update_batching import Group, as_member
 from qunfs.protocol.model.errors import NoRoom, OperationRefused
+from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.operation import CHAIN, Call
 from qunfs.protocol.model.packing import pack
 
@@ -48,7 +49,8 @@ async def run_sequences(core: QuClient, sequences: Sequence[Sequence[Call]]) -> 
     waiting = [(index, call) for index, calls in enumerate(sequences) for call in calls]
     named: set[int] = set()
     while waiting:
-        chain, now = Group(), WALL.now()
+        chain = Group(DEFAULT_LIMITS.objects_per_operation_max)  # Its session object is one of the members' objects.
+        now = WALL.now()
         for _, call in waiting:
             # An id is no longer fresh once a chain has named it, even if that stopped before creating the object.
             if not chain.add(as_member(call, now, core.protocol), call.fresh - named):

@@ -56,8 +56,8 @@ from qunfs.protocol.model.operation import Call
 DRAFT: Final = b".qunfs-restore-"
 DIFFERS: Final = "it exists and differs, and is left as it is"
 _LOST_BLOCKS: Final = "the snapshot has lost some of its blocks, so it cannot be read in full"
-FILES_TOGETHER: Final = 28
-"""Number of a directory's files that are prepared at a time.  They fill four chains, since each holds seven."""
+FILES_TOGETHER: Final = 32
+"""Number of a directory's files that are prepared at a time.  They fill four chains, since each holds eight."""
 _DIRECTORIES_AT_ONCE: Final = 32
 _LISTED_MAX: Final = 1000
 _CONFIRMED_S: Final = 60.0

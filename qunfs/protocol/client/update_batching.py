@@ -14,7 +14,7 @@ from qunfs.protocol.model.packing import pack
 from qunfs.protocol.model.protocol_numbers import protocol_of, version_in
 
 _OBJECTS_MAX: Final = DEFAULT_LIMITS.objects_per_operation_max - 1
-"""Maximum number of objects in a group of updates.
+"""Default for the maximum number of objects in a group of updates.
 
 One slot is left for the object that holds the duplicate-request cache of a write-back batch (a CHAIN).
 """
@@ -38,7 +38,8 @@ def as_member(call: Call, wall_ns: int, protocol: int, lease: bytes = b"") -> Op
 class Group:
     """A batch of operations that is being assembled into one update."""
 
-    def __init__(self) -> None:
+    def __init__(self, objects_max: int = _OBJECTS_MAX) -> None:
+        self._objects_max: Final = objects_max
         self.members: Final[list[Operation]] = []
         self.types: Final[dict[int, str]] = {}
         self.fresh: Final[set[int]] = set()
@@ -50,7 +51,7 @@ class Group:
         """Add a member if it fits the group's limits, and return whether it was added."""
         new = [obj for obj in member.objects if obj not in self.types]
         size = self._bytes + len(member.wire)
-        if len(self.members) >= MEMBERS_MAX or len(self.types) + len(new) > _OBJECTS_MAX or size > BYTES_MAX:
+        if len(self.members) >= MEMBERS_MAX or len(self.types) + len(new) > self._objects_max or size > BYTES_MAX:
             return False
         for obj in new:
             self.types[obj] = member.types[member.objects.index(obj)]

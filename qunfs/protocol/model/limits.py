@@ -15,7 +15,7 @@ class Limits:
     objects_per_operation_max: int = 9
     """Maximum number of objects in one operation.
 
-    RENAME needs five.  The updates in a batch may have eight in total, and a write-back batch adds the object that
+    RENAME needs five.  The updates in a write-back batch may have eight in total, and the batch adds the object that
     holds its duplicate-request cache.
     """
 

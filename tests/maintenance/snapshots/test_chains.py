@@ -51,7 +51,7 @@ def test_files_share_updates_and_directories_do_not_wait_for_each_other(small: S
         finally:
             running -= 1
 
-    directories, files = 8, 21
+    directories, files = 8, 24
     small.do(plant, directories, files)
     small.take()
     sent = running = most = 0
@@ -59,7 +59,7 @@ def test_files_share_updates_and_directories_do_not_wait_for_each_other(small: S
         for name in ("update", "query"):
             patch.setattr(QuClient, name, partialmethod(counted, real=getattr(QuClient, name)))
         assert restore(small, "/d --to /copy")["made"] == 1 + directories * (1 + files)
-    assert sent <= directories * files / 7 + 2 * (1 + directories) + 8
+    assert sent <= directories * files / 8 + 2 * (1 + directories) + 8
     assert most > 1
     after = small.live()
     assert below(after, "/copy") == below(after, "/d")
