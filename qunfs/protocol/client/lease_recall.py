@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from typing import Final
 
-from qunfs.protocol.client.context import ClientContext, Leave, Pause, Running
+from qunfs.protocol.client.context import ClientContext, Leave, Pause, Queue, Running
 from qunfs.protocol.client.holder_timeout import WAIT_S, HolderTimeout, may_hide_updates, report_overtaking
 from qunfs.protocol.client.query_attempts import ask_replicas
 from qunfs.protocol.model.errors import WrongType
@@ -32,7 +32,7 @@ _ROUNDS_MAX: Final = 4
 A correct mount stays below this, because it takes no new lease for a while after a recall.
 """
 
-Update = Callable[[ClientContext, Call], Running]
+Update = Callable[[ClientContext, Call, bool], Running]
 
 
 class Recalls:
@@ -74,6 +74,11 @@ class Recalls:
         is_worth_waiting = passes.has_patience(holder, began)
         timeout: HolderTimeout | None = None
         while not passes.has(lease):
+            if timeout is None:
+                yield Queue((object_of(lease),))
+                if passes.has(lease):  # An update that was ahead in the queue has recalled it meanwhile.
+                    yield Leave(object_of(lease))
+                    break
             row: LeaseRow = yield from self._ask(lease, timeout is not None)
             if timeout is None:
                 context.counters["recalls"] += 1
@@ -106,16 +111,23 @@ class Recalls:
     def _ask(self, lease: bytes, is_recalled: bool) -> Running:
         """Recall the lease, or only query it if it is already recalled, and return the lease object's row.
 
-        Polling with the recall, which is an update, would contend with the holder's heartbeats.
+        Polling with the recall, which is an update, would contend with the holder's heartbeats.  For the recall, the
+        caller must be first in the client's queue for the lease object.
         """
-        return self._call(lease, CHECK if is_recalled else RECALL)
+        return self._call(lease, CHECK) if is_recalled else self._call(lease, RECALL, queued=True)
 
-    def _call(self, lease: bytes, method: str) -> Running:
-        return call_lease(self._context, self._update, self._credentials, lease, method, pack(serial_of(lease)))
+    def _call(self, lease: bytes, method: str, queued: bool = False) -> Running:
+        return call_lease(self._context, self._update, self._credentials, lease, method, pack(serial_of(lease)), queued)
 
 
 def call_lease(
-    context: ClientContext, update: Update, credentials: Credentials, lease: bytes, method: str, argument: bytes
+    context: ClientContext,
+    update: Update,
+    credentials: Credentials,
+    lease: bytes,
+    method: str,
+    argument: bytes,
+    queued: bool = False,
 ) -> Running:
     """Call a method of another client's lease object, and return its row.  CHECK ignores the argument."""
     obj = object_of(lease)
@@ -126,7 +138,7 @@ def call_lease(
             items = yield from ask_replicas(context, [Call(CHECK, objects, NO_ARGUMENT, credentials)])
             answer = items[0].answer().value
         else:
-            answer = yield from update(context, Call(method, objects, argument, credentials, obj))
+            answer = yield from update(context, Call(method, objects, argument, credentials, obj), queued)
     except WrongType:  # The id is not a lease object, so no lease was ever opened there.
         answer = pack((0, LeaseState.RETURNED))
     yield Leave(obj)

@@ -125,9 +125,12 @@ def test_many_recalls_of_one_lease_crowd_out_no_other_that_was_returned(
     busy.get_busy()
     files = [file(2000 + number) for number in range(2 * PASSES_MAX)]
     assert all(busy.do(create(ROOT, b"%d" % obj, obj)).ok for obj in files)
+    returned = busy.lease
     assert stage.other.do(chmod(files[0], 0o700)).ok  # The lease is returned, so each later recall finds it so.
     assert rival.do(remove(DIR, b"tmp", NEW)).ok
     assert all(rival.reply(ticket).ok for ticket in [rival.begin(chmod(obj, 0o600)) for obj in files])
+    for _ in files:  # Updates that poll a lease at the same time each find it returned.
+        rival.client._context.passes.add_returned(returned)
     assert rival.do(take(FILE, rival.lease)).ok
 
 

@@ -61,6 +61,19 @@ def test_holders_can_recall_each_other(stage: DelegationHarness) -> None:
     assert stage.clock.now - began < 1
 
 
+def test_concurrent_updates_share_the_recall_of_a_returned_lease(stage: DelegationHarness) -> None:
+    objects = (ROOT, DIR, FILE)
+    holder = stage.holder()
+    holder.client.resign(stage.now)
+    stage.wait(1)
+    other = stage.other
+    other.request_s = other.reply_s = 0.02
+    before = other.counters["updates"]
+    tickets = [other.begin(chmod(obj, 0o777)) for obj in objects]
+    assert all(other.reply(ticket).ok for ticket in tickets)
+    assert other.counters["updates"] - before == len(objects) + 1
+
+
 def test_patience_with_a_hoarder_ends(stage: DelegationHarness) -> None:
     hoarder, waited = Actor(stage, 3), 0.0
     for number in range(10):

@@ -7,7 +7,7 @@ from qunfs.client.delegation.write_back_sender import Sender
 from qunfs.nfs.calls import Procedures
 from qunfs.objects.lease import take
 from qunfs.protocol.client import update
-from qunfs.protocol.client.lease_recall import Recalls
+from qunfs.protocol.client.lease_exemptions import Passes
 from qunfs.protocol.client.state_machine import Client, Completion
 from qunfs.protocol.client.update_round import UpdateRound
 from qunfs.protocol.model import lease, private_ids
@@ -79,13 +79,12 @@ def returned_leases_forgotten() -> None:
 def returned_leases_repeat() -> None:
     """After many recalls of one lease, a mount can take no object of the others that were returned."""
 
-    def listing(real, self, asked, is_recalled):
-        row, passes = (yield from real(self, asked, is_recalled)), self._context.passes
-        if row.is_over(asked):
-            passes.returned = (asked + passes.returned)[: lease.PASSES_MAX * lease.LEASE_BYTES]
-        return row
+    def listing(real, self, returned):
+        listed = self.returned
+        real(self, returned)
+        self.returned = (returned + listed)[: lease.PASSES_MAX * lease.LEASE_BYTES]
 
-    wrap(Recalls._ask, listing)
+    wrap(Passes.add_returned, listing)
 
 
 @mutant("nothing follows a refused creation", WHERE, f"{TESTS}::test_nothing_follows_a_creation_that_was_refused")

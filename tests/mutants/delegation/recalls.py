@@ -6,7 +6,7 @@ from qunfs.protocol.client.lease_exemptions import Passes
 from qunfs.protocol.client.lease_recall import Recalls
 from qunfs.protocol.model import lease
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import returns
+from tests.mutants.patching import returns, wrap
 
 WHERE = "docs/internals/delegations.md, recalls"
 TESTS = "tests/client/delegation/test_recalls.py"
@@ -28,6 +28,17 @@ def recalls_not_waited_for() -> None:
 def passes_forgotten() -> None:
     """Every update waits for a dead holder."""
     returns(Passes.add, None, inside=Recalls._recall)
+
+
+@mutant("1: updates recall in turn", WHERE, f"{TESTS}::test_concurrent_updates_share_the_recall_of_a_returned_lease")
+def every_update_recalls() -> None:
+    """Dozens of updates wait for each other's needless recalls."""
+
+    def at_once(real, self, recalled):
+        yield from self._call(recalled, lease.RECALL)
+        yield from real(self, recalled)
+
+    wrap(Recalls._recall, at_once)
 
 
 @mutant("2: patience is bounded", WHERE, f"{TESTS}::test_patience_with_a_hoarder_ends")

@@ -403,7 +403,7 @@ def test_three_clients_that_pause_between_updates_need_no_turns(seed):
 def test_a_crowd_does_not_recall_a_lease_that_is_over(monkeypatch):
     context, lease, sent = Worker(Crowd(), 1).client._context, bytes(LEASE_BYTES), []
 
-    def call_lease(_context, _update, _credentials, lease, method, _argument):
+    def call_lease(_context, _update, _credentials, lease, method, _argument, _queued):
         sent.append(method)
         context.passes.add_returned(lease)
         yield from ()
