@@ -225,6 +225,7 @@ class Service:
         self._store.wait_for_room(self._wait_for_room)
         busy = self._replica.busy()
         collector = garbage_collection.GcSchedule(time.monotonic())
+        scan_due = 0.0  # The scan is not compiled, so asking it after each request would be slow.
         with self._stopping.waking(self._reactor):
             while self._stopping.signal is None:
                 now = time.monotonic()
@@ -240,7 +241,9 @@ class Service:
                 if now >= self._catch_up.due or self._replica.lacks_data:
                     self._catch_up.step(now, time.time_ns(), bool(self._replica.lacks_data))
                     self._reactor.flush()
-                wait_s = min(wait_s, self._step_sweep(), self._page_scan.step(self._replica.limits))
+                if now >= scan_due:
+                    scan_due = now + self._page_scan.step(self._replica.limits)
+                wait_s = min(wait_s, self._step_sweep(), scan_due - now)
                 if self.compaction.is_wanted:
                     self.compaction.work()
                     wait_s = min(wait_s, self.compaction.wait_s())

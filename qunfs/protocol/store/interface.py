@@ -121,6 +121,8 @@ class MemoryRows:
 NO_ROWS: Final = MemoryRows()
 """A shared empty map, for objects that have no stored rows.  It is never written to."""
 
+_FEW_ROWS: Final = 16
+"""Number of rows up to which a scan filters them all, instead of searching their sorted keys."""
 _MEMO_ROWS: Final = 8
 _MEMO_ROW_BYTES: Final = 128
 """Maximum size of a row in an overlay's read cache.
@@ -187,11 +189,11 @@ class Overlay:
     def scan(self, start: bytes = b"", stop: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
         """Iterate over the (key, value) pairs with start <= key < stop, in ascending order, as of this call."""
         rows, under, writes = self._rows, self._under, self.writes
-        if rows is NO_ROWS and not writes and not under:
-            return iter(())
         if len(start) > KEY_BYTES_MAX:
             # The rows reject longer keys, and no valid key sorts between the two.
             start = start[:KEY_BYTES_MAX] + b"\x00"
+        if rows is NO_ROWS and len(under) + len(writes) <= _FEW_ROWS:
+            return self._scan_few(start, stop)
         patches = self._patches(start, stop) if under else []
         if writes:
             changed = dict(patches)
@@ -203,6 +205,16 @@ class Overlay:
             return iter([(key, value) for key, value in patches if value is not None])
         end = end_of(self._prefix) if stop is None else self._prefix + stop
         return patched(rows.scan(self._prefix + start, end), len(self._prefix), patches)
+
+    def _scan_few(self, start: bytes, stop: bytes | None) -> Iterator[tuple[bytes, bytes]]:
+        """Scan a small state that is all in memory.  Most such scans find no row or one, and so sort nothing."""
+        found: list[tuple[bytes, bytes]] = []
+        for key, value in ({**self._under, **self.writes} if self.writes else self._under).items():
+            if value is not None and key >= start and (stop is None or key < stop):
+                found.append((key, value))
+        if len(found) > 1:
+            found.sort()
+        return iter(found)
 
     def changes(self) -> dict[bytes, bytes | None]:
         """Return the net difference from the version that this overlay was opened on."""
