@@ -607,9 +607,12 @@ class PageCacheIO:
         if direct:
             await self._after_direct_append(handle, had, offset, len(data))
         elif appends and (had.is_read or len(data) >= mmap.PAGESIZE):  # Otherwise no complete page has these bytes.
+            end = offset + len(data)
+            if not had.is_read:  # An incomplete last page serves no reads, and its lock would block the drop.
+                end -= end % mmap.PAGESIZE
             had.is_read = False
             # An append's offset is not final until it is committed.
-            await self.drop_written(file, offset, offset + len(data))
+            await self.drop_written(file, offset, end)
         return written
 
     async def _after_direct_append(self, handle: Handle, had: KernelFileState, offset: int, size: int) -> None:

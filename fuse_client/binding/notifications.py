@@ -9,6 +9,7 @@ import fcntl
 import logging
 import math
 import os
+import select
 import socket
 import struct
 import subprocess
@@ -29,6 +30,11 @@ _INVAL_INODE, _INVAL_ENTRY = 2, 3
 _EXPIRE_ONLY: Final = 1
 CAN_EXPIRE: Final = KERNEL_RELEASE >= (6, 2)
 """True if the kernel supports :func:`expire_name`.  Older kernels treat it as :func:`drop_name`."""
+_REPLY_BYTES_MAX: Final = 256
+_BRIEF_MS: Final = 1
+"""Time for which a WRITE waits for each of the notifier's replies without yielding, and the time between its checks."""
+_BLOCKED_AFTER_S: Final = 0.2
+"""Without /proc, a notification counts as blocked after this time."""
 _END_S: Final = 1.0
 """Time that the mount waits for the notifier process to exit."""
 
@@ -115,7 +121,7 @@ class Notifications:
             self._has_warned = True
             if self._device is not None:
                 device = os.dup(self._device)
-                with trio.move_on_after(notifier.BLOCKED_AFTER_S if until_blocked else math.inf):
+                with trio.move_on_after(_BLOCKED_AFTER_S if until_blocked else math.inf):
                     await trio.to_thread.run_sync(_write_and_close, device, message, abandon_on_cancel=True)
 
     def send_soon(self, *notifications: bytes) -> None:
@@ -135,13 +141,13 @@ class Notifications:
 
     async def _by_notifier(self, device: int, message: bytes, until_blocked: bool) -> None:
         _, channel = self._running_notifier(device)
-        done, theirs = socket.socketpair()
+        if until_blocked:
+            message = _notification(notifier.IDENTIFY, b"") + message
+        done, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
         with done:
             with theirs:
-                socket.send_fds(channel, [message], [theirs.fileno()] * (2 if until_blocked else 1))
-            await trio.lowlevel.wait_readable(done)
-            if not done.recv(1):
-                raise OSError("the process has exited or is out of threads")
+                socket.send_fds(channel, [message], [theirs.fileno()])
+            await (_wait_until_blocked if until_blocked else _reply_on)(done)
 
     def _end_notifier(self) -> None:
         if self._notifier is not None:
@@ -153,6 +159,34 @@ class Notifications:
 
 to_kernel: Final = Notifications()
 """The single instance, since a process serves at most one mount."""
+
+
+async def _reply_on(done: socket.socket, blocking_ms: int = 0) -> bytes:
+    """Return the notifier's next reply.  Other tasks run only after ``blocking_ms``."""
+    poll = select.poll()
+    poll.register(done, select.POLLIN)
+    if not (blocking_ms and poll.poll(blocking_ms)):
+        await trio.lowlevel.wait_readable(done)
+    if not (reply := done.recv(_REPLY_BYTES_MAX)):
+        raise OSError("the process has exited or is out of threads")
+    return reply
+
+
+async def _wait_until_blocked(done: socket.socket) -> None:
+    """Wait until the notifier's thread has finished, or is blocked in the kernel."""
+    blocking_ms = _BRIEF_MS  # Most drops take less time than a pass through trio.
+    thread = os.fsdecode(await _reply_on(done, blocking_ms))
+    with trio.CancelScope() as limit:
+        while True:
+            with trio.move_on_after(_BRIEF_MS / 1000):
+                await _reply_on(done, blocking_ms)
+                return
+            blocking_ms = 0
+            try:
+                if notifier.is_blocked(thread):
+                    return
+            except OSError:
+                limit.deadline = min(limit.deadline, trio.current_time() + _BLOCKED_AFTER_S)
 
 
 def _start_notifier(device: int) -> tuple[subprocess.Popen[bytes], socket.socket]:

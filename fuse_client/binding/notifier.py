@@ -1,8 +1,10 @@
 """A standalone helper program that writes a mount's notifications to the kernel. notifications.py explains why.
 
 Its arguments are the descriptors of a socket and of a clone of the mount's FUSE device.  Each message on the socket
-carries notifications and a reply socket, on which the helper signals completion.  If the reply socket is passed twice,
-the helper also signals as soon as the write blocks in the kernel.
+carries notifications and a reply socket, on which the helper signals completion.
+
+Several threads wait for messages.  The one that gets a message serves it, since starting or waking another thread would
+cost more than most notifications.  It may block, so it first makes sure that another is left waiting.
 
 A message of the type ``TOUCH`` is not for the kernel.  touches.py explains it.
 """
@@ -12,6 +14,7 @@ import errno
 import mmap
 import os
 import re
+import select
 import signal
 import socket
 import struct
@@ -28,12 +31,15 @@ _IN_HEADER: Final = struct.Struct("=8xQ")
 _MESSAGE_BYTES_MAX: Final = 8192
 _REQUEST_BYTES_MAX: Final = 4096 * mmap.PAGESIZE
 _POLL_S: Final = 0.001
-BLOCKED_AFTER_S: Final = 0.2
-"""Without /proc, a notification counts as blocked after this time."""
+SPARES_MAX: Final = 4
+_spares: Final[list[None]] = []
+"""An item for each thread that waits for a message, except one."""
 STORE: Final = 4
 EXTEND: Final = -STORE
 """The type of a STORE whose one byte is to be sent from unreadable memory, so that only the file's size changes."""
 _UNREADABLE: Final = mmap.mmap(-1, 1, prot=0)
+IDENTIFY: Final = -2
+"""The type of a header before the notifications, which asks for an early reply with the thread's directory in /proc."""
 TOUCH: Final = -1
 """The type of a message that holds a name, a mount point and a device number, separated by zero bytes."""
 LOOK: Final = struct.Struct("=q??")
@@ -59,39 +65,15 @@ def write_all(device: int, notifications: bytes) -> None:
         notifications = notifications[length:]
 
 
-def _serve(device: int, notifications: bytes, caller: int, impatient: int | None = None) -> None:
-    done = threading.Event()
-    if impatient is not None:
-        thread = os.path.realpath("/proc/thread-self")
-        try:
-            threading.Thread(target=_reply_when_blocked, args=(thread, done, impatient)).start()
-        except RuntimeError:  # No thread can be started.
-            _reply(impatient)
-    write_all(device, notifications)
-    done.set()
-    _reply(caller)
-
-
-def _reply_when_blocked(thread: str, done: threading.Event, caller: int) -> None:
-    """Reply once a thread is in uninterruptible sleep, as it is while it waits for a page's lock."""
-    try:
-        while not done.wait(_POLL_S):
-            if _is_blocked(thread):
-                break
-    except OSError:
-        done.wait(BLOCKED_AFTER_S)
-    _reply(caller)
-
-
-def _is_blocked(thread: str) -> bool:
+def is_blocked(thread: str) -> bool:
+    """Return whether a thread is in uninterruptible sleep, as it is while it waits for a page's lock."""
     with open(f"{thread}/stat", "rb") as stat:
         return stat.read().rpartition(b") ")[2].startswith(b"D")
 
 
-def _reply(caller: int) -> None:
+def _reply(caller: int, reply: bytes) -> None:
     with suppress(OSError):  # The mount is no longer waiting for the reply.
-        os.write(caller, b".")
-    os.close(caller)
+        os.write(caller, reply)
 
 
 class _Toucher(threading.Thread):
@@ -126,10 +108,10 @@ class _Toucher(threading.Thread):
         is_done = not self.is_alive()  # This comes first, so that the last look shows the final size.
         size = -1 if self.fd is None else _size_of(self.fd, _AT_STATX_DONT_SYNC)
         try:
-            is_blocked = bool(self.in_proc) and _is_blocked(self.in_proc)
+            is_waiting = bool(self.in_proc) and is_blocked(self.in_proc)
         except OSError:
-            is_blocked = self.is_alive()
-        return LOOK.pack(size, is_blocked, is_done)
+            is_waiting = self.is_alive()
+        return LOOK.pack(size, is_waiting, is_done)
 
 
 def _size_of(fd: int, flags: int) -> int:
@@ -140,8 +122,8 @@ def _size_of(fd: int, flags: int) -> int:
     return int(_STATX.unpack(status.raw)[0])
 
 
-def _touch(_device: int, message: bytes, caller: int) -> None:
-    """Touch a file, and serve looks until the mount wants no more.  Closing the socket signals the end."""
+def _touch(message: bytes, caller: int) -> None:
+    """Touch a file, and serve looks until the mount wants no more."""
     toucher = _Toucher(message)
     with suppress(RuntimeError):  # No thread can be started.
         toucher.start()
@@ -151,7 +133,45 @@ def _touch(_device: int, message: bytes, caller: int) -> None:
         toucher.join()
     if toucher.fd is not None:
         os.close(toucher.fd)
-    os.close(caller)
+
+
+def _listen(mount: socket.socket, device: int) -> None:
+    """Serve messages until the mount ends, or enough other threads are waiting for them."""
+    in_proc = os.fsencode(os.path.realpath("/proc/thread-self"))
+    is_needed = True
+    while is_needed:
+        message, callers, _, _ = socket.recv_fds(mount, _MESSAGE_BYTES_MAX, 1)
+        if not message:
+            return
+        if not callers:  # This process is out of descriptors.
+            continue
+        (caller,) = callers
+        if _find_successor(mount, device):
+            _, kind, _ = OUT_HEADER.unpack_from(message)
+            if kind == TOUCH:
+                _touch(message, caller)
+            elif kind == IDENTIFY:
+                _reply(caller, in_proc)
+                write_all(device, message[OUT_HEADER.size :])
+            else:
+                write_all(device, message)
+            is_needed = len(_spares) < SPARES_MAX
+            if is_needed:  # Before the reply, or the mount's next message could start a thread.
+                _spares.append(None)
+            if kind != TOUCH:  # Closing the socket signals its end.
+                _reply(caller, b".")
+        os.close(caller)
+
+
+def _find_successor(mount: socket.socket, device: int) -> bool:
+    """Take a spare thread for the next message, or start one.  Return false if no thread can be started."""
+    with suppress(IndexError):
+        _spares.pop()
+        return True
+    with suppress(RuntimeError):
+        threading.Thread(target=_listen, args=(mount, device)).start()
+        return True
+    return False
 
 
 def _refuse_requests(device: int) -> None:
@@ -176,20 +196,10 @@ def _main(mount: socket.socket, device: int) -> None:
     # Ignore these signals, which a service manager sends to all processes of a service.
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)
-    while True:
-        notifications, callers, flags, _ = socket.recv_fds(mount, _MESSAGE_BYTES_MAX, 2)
-        if not notifications:
-            break
-        try:
-            # A truncated message means that this process is out of descriptors.
-            if callers and not flags & socket.MSG_CTRUNC:
-                serve = _touch if OUT_HEADER.unpack_from(notifications)[1] == TOUCH else _serve
-                threading.Thread(target=serve, args=(device, notifications, *callers)).start()
-                continue
-        except RuntimeError:  # No thread can be started.
-            pass
-        for caller in callers:
-            os.close(caller)
+    if _find_successor(mount, device):
+        end = select.poll()
+        end.register(mount, select.POLLHUP)
+        end.poll()
     _refuse_requests(device)
 
 

@@ -1,6 +1,7 @@
 """What the kernel is told, and in which order, when a file that is open changes its size."""
 
 import errno
+import mmap
 import os
 import threading
 from types import SimpleNamespace
@@ -289,6 +290,23 @@ async def test_a_full_request_behind_a_commit_is_accepted_once_the_last_call_is_
     await append(logs[1])
     await trio.sleep(1)
     await append(logs[1])
+
+
+@pytest.mark.parametrize("is_read", [False, True])
+async def test_an_append_drops_its_incomplete_last_page_only_after_a_read(mount, thread, told, monkeypatch, is_read):
+    async def append(offset, size):
+        await pages.write(log, Write(1, 1, 0, 0, offset, bytes(size), os.O_RDWR | os.O_APPEND, False), False)
+
+    one = mount()
+    monkeypatch.setattr(to_kernel, "send_until_blocked", to_kernel.send)
+    obj, reader, pages = await reader_of(one)
+    log = await one.open(obj, os.O_RDWR | os.O_APPEND)
+    await append(3, mmap.PAGESIZE - 3)
+    if is_read:
+        await pages.read(reader, 0, 3)
+    told.clear()
+    await append(mmap.PAGESIZE, mmap.PAGESIZE + 100)
+    assert told == [drop_pages(obj, mmap.PAGESIZE, mmap.PAGESIZE + 100 * is_read)]
 
 
 async def test_an_overwrite_that_runs_past_the_end_continues_no_earlier_append(mount, thread, told, monkeypatch):

@@ -124,15 +124,20 @@ def test_an_append_through_the_pages_is_read_at_its_final_place(paths, size):
         assert os.pread(fd, size, len(OLD)) == b"b" * size
 
 
-def notifier_writes(top):
-    """Return the number of write calls of a mount's notifier process, which makes at least two per notification."""
+def notifier_of(top):
+    """Return the directory in /proc of a mount's notifier process."""
     (daemon,) = mounts.daemons_of(top)
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
             is_child = f"\nPPid:\t{daemon}\n" in (process / "status").read_text()
             if is_child and b"fuse-notifier" in (process / "cmdline").read_bytes():
-                return int((process / "io").read_text().partition("syscw:")[2].split()[0])
+                return process
     raise AssertionError("the mount has no notifier")
+
+
+def notifier_writes(top):
+    """Return the number of write calls of a mount's notifier process, which makes two or three per notification."""
+    return int((notifier_of(top) / "io").read_text().partition("syscw:")[2].split()[0])
 
 
 @pytest.mark.parametrize("mode", ["ab", "rb+"])
@@ -149,6 +154,31 @@ def test_writes_at_the_end_need_no_notifications(patient, paths, mode, size):
                 assert os.pread(file.fileno(), size, file.tell() - size) == piece
         assert notifier_writes(patient) - before < 10
     assert paths[1].read_bytes() == OLD + padding + b"".join(pieces)
+
+
+@pytest.mark.parametrize(("size", "each"), [(100, 0), (PAGE, 1), (3 * PAGE + 1, 1)])
+def test_an_append_through_the_pages_costs_at_most_one_notification(patient, paths, size, each):
+    pieces = [os.urandom(size) for _ in range(100)]
+    with open(patient / paths[0].name, "ab+", 0) as file:
+        file.write(padding := bytes(-len(OLD) % PAGE))
+        before = notifier_writes(patient)
+        for piece in pieces:
+            file.write(piece)
+        assert (notifier_writes(patient) - before) // 3 in range(100 * each - 1, 100 * each + 10)
+    assert paths[1].read_bytes() == OLD + padding + b"".join(pieces)
+
+
+@pytest.mark.parametrize("size", [10, PAGE + 1000, 3 * PAGE + 1])
+def test_a_series_of_unread_appends_leaves_no_page_at_a_wrong_offset(patient, paths, size):
+    here, pieces = patient / paths[0].name, [os.urandom(size) for _ in range(7)]
+    with opened(here, os.O_RDWR | os.O_APPEND) as log, opened(here) as reader:
+        write(paths[1], theirs := os.urandom(8 * size), os.O_WRONLY | os.O_APPEND)
+        for piece in pieces:
+            os.write(log, piece)
+        start = len(OLD) + 7 * size - 5
+        assert os.pread(reader, 5, start) == (OLD + theirs)[start : start + 5]
+        is_right = os.pread(reader, 7 * size, len(OLD)) == theirs[: 7 * size]
+        assert is_right
 
 
 @pytest.mark.parametrize("size", [10, PAGE, 3 * PAGE + 1])
