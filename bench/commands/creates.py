@@ -52,8 +52,9 @@ def creates(
     checks the number of files.
 
     With --separate-mounts, each client is a process on a mount of its own, and contents are replicated.  The clients
-    first create files in one directory, and then take one flock for 1 ms at a time.  The table shows the longest wait
-    and the fewest operations of any mount.  Only this mode takes rivals, and each needs a --rival-mount.
+    first create files in one directory, and then take one flock for 1 ms at a time.  The largest number of clients then
+    does so with a pause of 20 ms after each lock.  The table shows the longest wait and the fewest operations of any
+    mount.  Only this mode takes rivals, and each needs a --rival-mount.
 
     \b
     Example:

@@ -146,13 +146,14 @@ def test_the_summary_has_replicated_contents_and_compares_like_with_like_first(t
     reading = [one("reading", 9, variant="fuse, nocto"), one("reading", 1, entries=1100)]
     mounts = [one("mounts", 9, operation="create", clients=3), one("mounts", 123, operation="create", clients=24)]
     mounts += [one("mounts", 9, "local", operation="lock", clients=24)]
+    mounts += [one("mounts", 0.4, operation="lock-pause", clients=24)]
     top = checkout(tmp_path, "summary")
     (kept := top / "docs/figures").mkdir()
     for part, records in {"work": work, "reading": reading, "mounts": mounts}.items():
         save(document("work", records), kept / f"{part}.json")
     assert build_figures("--root", top).returncode == 0
     page = (top / "README.md").read_text()
-    assert re.findall(r"\| ([\d.]+) \|", page) == ["0.023", "1.0", "11", "3.0", "120"]
+    assert re.findall(r"\| ([\d.]+) \|", page) == ["0.023", "1.0", "11", "3.0", "120", "0.40"]
 
 
 @pytest.mark.parametrize(("commit", "named"), [("0123abcd", "0123abcd"), ("", "7.7.7")])
@@ -278,7 +279,7 @@ def test_many_mounts_can_be_renewed_alone_from_another_machine(tmp_path):
     save(document("work", [record("work")]), kept / "work.json")
     runs = [
         each
-        for load in (("create", 1), ("create", 3), ("lock", 1), ("lock", 3))
+        for load in (("create", 1), ("create", 3), ("lock", 1), ("lock", 3), ("lock-pause", 3))
         for each in (one("fuse", 1, *load, share_of_glusterfs=0.5), one("glusterfs", None, *load, rival=True))
     ]
     made = document("creates", runs)
@@ -288,6 +289,7 @@ def test_many_mounts_can_be_renewed_alone_from_another_machine(tmp_path):
     assert {path.name for path in kept.iterdir()} == {"work.json", "mounts.json"}
     page = (top / "README.md").read_text()
     assert re.findall(r"\| locks by 3 [^|]*\| (.*) \|", page) == ["300 | 200 | 7 | 0.50", "300 | 200 | 7 | 1.0"]
+    assert page.count("| locks with pauses by 3 ") == 2
     assert page.count("999 cores") == 1
 
 

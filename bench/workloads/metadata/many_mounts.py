@@ -67,8 +67,8 @@ def in_turns(
             set_shares([one.place.configuration for one in mounted], [one["runs"][0] for one in records])
 
         records: list[Figures] = []
-        for operation, count in product(("create", "lock"), counts):
-            names = [f"{one.place.configuration['variant']}, {operation}s by {count}" for one in mounted]
+        for operation, count in (*product(("create", "lock"), counts), ("lock-pause", max(counts))):
+            names = [f"{one.place.configuration['variant']}, {operation} by {count}" for one in mounted]
             turns = [partial(turn, one, operation, count) for one in mounted]
             records += in_rounds(timing.repeat, list(zip(names, turns, strict=True)), step, set_ratios)
         return records

@@ -12,11 +12,13 @@ from qunfs.bench.harness import closed_loop
 from qunfs.protocol.model.errors import LocalError
 
 _HOLD_S: Final = 0.001
+_PAUSE_S: Final = 0.02
 
 
 async def run(task: dict[str, Any]) -> None:
     """Report readiness, and then perform each run that the parent process schedules."""
     path, lock, numbers = "", None, itertools.count()
+    operation = ""
 
     async def operate() -> None:  # Blocking is harmless, because this process runs only one loop.
         if lock is None:
@@ -25,6 +27,8 @@ async def run(task: dict[str, Any]) -> None:
             fcntl.flock(lock, fcntl.LOCK_EX)
             time.sleep(_HOLD_S)  # noqa: ASYNC251
             fcntl.flock(lock, fcntl.LOCK_UN)
+            if operation == "lock-pause":
+                time.sleep(_PAUSE_S)  # noqa: ASYNC251
 
     closed_loop.say({"ready": True})
     async for message in closed_loop.messages():
@@ -33,7 +37,8 @@ async def run(task: dict[str, Any]) -> None:
                 if lock is not None:
                     os.close(lock)
                 path = message["paths"][task["mount"]]
-                lock = os.open(path, os.O_RDWR) if message["operation"] == "lock" else None
+                operation = message["operation"]
+                lock = None if operation == "create" else os.open(path, os.O_RDWR)
                 closed_loop.say({"result": True})
             else:
                 recorder = partial(closed_loop.LatencyRecorder, counts_first=True)

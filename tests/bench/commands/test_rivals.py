@@ -57,8 +57,9 @@ def test_separate_mounts_share_a_directory_and_a_lock_beside_a_rival(place, othe
         "creates", "--separate-mounts", "--faults", 0, "--clients", "1,2", "--seconds", 0.3, "--warm-up", 0,
         "--attempts", 1, "--rival", f"disk={other}", "--rival-mount", mount, "--in", place,
     )["results"]  # fmt: skip
+    loads = [("create", 1), ("create", 2), ("lock", 1), ("lock", 2), ("lock-pause", 2)]
     assert [(one["operation"], one["clients"], one["variant"]) for one in records] == [
-        (operation, count, name) for operation in ("create", "lock") for count in (1, 2) for name in ("fuse", "disk")
+        (*load, name) for load in loads for name in ("fuse", "disk")
     ]
     assert (tmp_path / "mounts").read_text() == "\n\n"
     for ours, disk in zip(records[::2], records[1::2], strict=True):
@@ -70,6 +71,8 @@ def test_separate_mounts_share_a_directory_and_a_lock_beside_a_rival(place, othe
         assert one["longest_wait_ms"] * 1001 >= one["latency_us"]["max"]
         if one["operation"] == "lock":  # Holders exclude each other for 1 ms each.
             assert one["operations"] <= 300
+        if one["operation"] == "lock-pause":
+            assert one["operations"] <= 2 * 300 / 20
 
 
 @pytest.mark.parametrize("tcp", ["", "1"])
