@@ -7,6 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from qunfs.client.locks.claim_keeper import TURN_S
 from qunfs.client.locks.claims import Claim, ClaimClient
 from qunfs.client.locks.ranges import END, Kind, Lock
 from qunfs.nfs.service import MetadataService
@@ -181,13 +182,13 @@ class LocksWorld(FilesWorld):
         self._pass(chance.choice((0.0, 0.02, 0.3, 1.0, 3.0)))
 
     def _crowd(self, site: LockingProcess) -> None:
-        """Two programs hand a lock to each other while a third waits elsewhere."""
+        """Two programs hand a lock to each other for longer than a turn, while a third waits elsewhere."""
         lock = self._record_lock()
         other, first = self.chance.choice(self.sites), self._lock(lock)
         other.run(self._lock(lock), "wait")
         self._pass(0.05)
         for each in (first, self._lock(lock)):
-            site.run(each, "flick", rounds=8)
+            site.run(each, "flick", TURN_S / 64, rounds=16)
         self._await_grant(first)
         other.run(self._lock(lock), "wait")
 

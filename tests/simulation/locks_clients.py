@@ -155,7 +155,7 @@ class LockingProcess(Process):
     # ---- programs
 
     def run(self, lock: Lock, how: str, hold_s: float = 0.0, rounds: int = 1) -> None:
-        """A program.  ``how``: wait, try, test, offer, give up, reclaim, or flick (wait, and unlock at once)."""
+        """A program.  ``how``: wait, try, test, offer, give up, reclaim, or flick (wait, and use no file)."""
 
         async def program() -> None:
             for _ in range(rounds):
@@ -169,7 +169,7 @@ class LockingProcess(Process):
         attempts = [self._journal.begin(self, lock)]
         with contextlib.suppress(OSError, OutcomeUnknown):
             if await self._take(attempts[0], how):
-                await (sleep(1e-6) if how == "flick" else self._hold(attempts, hold_s))
+                await (sleep(hold_s) if how == "flick" else self._hold(attempts, hold_s))
         for attempt in attempts:
             self._journal.end(attempt)
         if self.locker.unlock(lock):

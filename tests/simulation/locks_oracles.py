@@ -4,14 +4,16 @@ A file is a few *cells*.  A write puts a stamp into one, and stamps ascend, so e
 """
 
 import itertools
+import math
 import struct
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 import msgpack
 
+from qunfs.client.locks.claim_keeper import TURN_S
 from qunfs.objects.locks import CLAIMS_MAX, CLIENT_CLAIMS_MAX, HELD_MAX, WANTED_MAX
 from qunfs.objects.state import ATTRIBUTES_ROW, CLAIM_ROWS, ROOT_ROW
 from qunfs.protocol.model.operation import FINAL_KEY
@@ -74,6 +76,8 @@ class Attempt:
     is_held: bool = False
     is_broken: bool = False
     overtakings: int = 0
+    turns: dict[bytes, float] = field(default_factory=dict)
+    """When each claim first overtook it since that claim last held nothing, by its locker's clock."""
 
     def __str__(self) -> str:
         lock = self.lock
@@ -166,7 +170,7 @@ class LocksJournal:
                 self.end(old)
 
     def _overtaken(self, waiter: Attempt, by: Attempt) -> None:
-        """It counts once the replicas have the waiter's wish, and the holder has heard of company."""
+        """It counts, once a turn, if the replicas have the waiter's wish and the holder has heard of company."""
         if by.site.grace_until >= waiter.began:
             return
         if waiter.site is by.site and by.began <= waiter.began:  # Its locker's turn went to one that came first.
@@ -174,6 +178,10 @@ class LocksJournal:
         claims = self.claims[by.lock.obj]
         wishes = [span for name, row in claims.items() if self.owners.get(name) is waiter.site for span in row[5]]
         if waiter.site is not by.site and waiter.units <= by.units & units(*wishes) and claims[by.claim][2]:
+            if by.site.now() < waiter.turns.get(by.claim, -math.inf) + TURN_S:
+                self.seen["locks taken again in a turn"] += 1
+                return
+            waiter.turns.setdefault(by.claim, by.site.now())
             waiter.overtakings += 1
             self.seen["most overtakings"] = max(self.seen["most overtakings"], waiter.overtakings)
             if waiter.overtakings > OVERTAKINGS_MAX:
@@ -271,6 +279,9 @@ class LocksJournal:
         self.seen["offers withdrawn"] += any(len(row) > 8 and not row[5] for row in claims.values())
         for name in sorted(before.keys() - claims.keys()):
             self._gone(name)
+        for attempt in self._open():
+            if attempt.lock.obj == obj:
+                attempt.turns = {name: at for name, at in attempt.turns.items() if name in claims and claims[name][4]}
         for attempt in self.held():
             if attempt.lock.obj == obj and not attempt.is_broken and not self._is_covered(attempt):
                 self._broken(attempt)

@@ -64,6 +64,7 @@ _OF_LOCKS: Final = (
     "locks refused",
     "locks lost",
     "locks reclaimed",
+    "locks taken again in a turn",
     "reads compared",
     "writes landed",
     "writes dropped",

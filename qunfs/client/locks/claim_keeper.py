@@ -3,8 +3,8 @@
 Only this task sends the file's lock operations to the replicas, one at a time.  A *locker*, the lock manager of a mount
 or an NFS server, is *alone* while it has claimed the whole file and no other locker has recalled (asked for) the claim.
 It then grants whatever its lock table allows.  Otherwise it needs the replicas for any range that its owners do not
-hold already.  So each published claim covers the lock table until the next one is published.  See
-docs/internals/locks.md.
+hold already, except during a *turn*, the short time after it has got the range.  So each published claim covers the
+lock table until the next one is published.  See docs/internals/locks.md.
 """
 
 import contextlib
@@ -37,6 +37,10 @@ COMPANY_S: Final = 2.0
 BUSY_S: Final = 2.0
 """Interval at which a mount answers other clients' requests for its locks while it flushes or refreshes the file."""
 RETRY_S: Final = 1.0
+TURN_S: Final = 0.02
+"""The longest turn.  It lasts a few handovers, so that a loop spends most of its time on its own work."""
+ROUND_S: Final = 0.25
+"""The most that the turns of all other lockers add to a wait."""
 _RELOCK_S: Final = 0.005
 """How long an unlock waits to share its update with the next request, if the last request has come as soon."""
 _YIELD_S: Final = 0.5
@@ -95,7 +99,8 @@ class ClaimKeeper:
         self._rivals = CompetingClaims(self.table)
         self._inherited: tuple[Span, ...] = ()
         self._spent: tuple[Span, ...] = ()
-        """Claimed ranges that were already granted locally.  Once unlocked, they must be claimed anew."""
+        """Claimed ranges that were already granted locally.  After the turn, those unlocked must be claimed anew."""
+        self._turn_ends = -math.inf
         self._is_alone = self._is_greedy = False
         self._must_withdraw = self._spares_file = False
         self._is_in_doubt = False
@@ -150,7 +155,7 @@ class ClaimKeeper:
         now = self._runtime.now()
         self._used = now.monotonic
         if self.table.requests:
-            self._serve((EVERYTHING,) if self._is_alone else self.table.spans(), now)
+            self._serve((EVERYTHING,) if self._is_alone else [*self.table.spans(), *self._relockable()], now)
         if not self._is_alone:
             self.wake()
 
@@ -212,6 +217,7 @@ class ClaimKeeper:
 
     def lose(self) -> None:
         """Mark all locks as lost, because the claim was revoked or cannot be kept."""
+        self._end_turn()
         lost = self.table.lose_all()
         if self.users:
             self._doom({lock.uid for lock in lost}.union(self.unclosed.values()))
@@ -264,6 +270,27 @@ class ClaimKeeper:
         if not request.is_test:
             self.users.add(request.lock.uid)
         self.table.grant(request)
+
+    # --- turns --------------------------------------------------------------------------------------------------------
+
+    def _begin_turn(self) -> None:
+        """Begin a turn, unless the claim has kept a range.  A loop could then chain turns, and never return it."""
+        if not self._spent:
+            self._turn_ends = self._runtime.now().monotonic + min(TURN_S, ROUND_S / max(1, len(self._rivals.claims)))
+
+    def _end_turn(self) -> None:
+        self._turn_ends = -math.inf
+
+    def _turn_left_s(self) -> float:
+        return max(0.0, self._turn_ends - self._runtime.now().monotonic)
+
+    def _relockable(self) -> list[Span]:
+        """Return the ranges that may be granted again.  A shared one may have had other holders since the refresh."""
+        return [span for span in self._spent if span.exclusive] if self._turn_left_s() else []
+
+    def _uses_turn(self) -> bool:
+        """Return whether the claim may stay as it is for now, although its ranges may have passed to other owners."""
+        return bool(self._relockable() and self.table.held) and not self._free_requests()
 
     # --- the task -----------------------------------------------------------------------------------------------------
 
@@ -351,6 +378,9 @@ class ClaimKeeper:
             self._relocks = False
             await self._wake.wait(_RELOCK_S)
             return False
+        if self._uses_turn():
+            await self._wake.wait(self._turn_left_s())
+            return False
         requests = self._free_requests()
         if self._must_reread(requests):
             await self._send_and_grant(self._claims.look(self.obj, self._who))
@@ -417,6 +447,7 @@ class ClaimKeeper:
     async def _publish(self) -> None:
         """Send the ranges now held and wanted to the replicas.  This also answers all recalls seen so far."""
         self._is_alone = False
+        self._end_turn()
         old, held, shared = self.claim, self._to_hold(), self._shared
         is_sure = not self._is_in_doubt
         if old is not None and self._must_settle(old, held) and not await self._settle(held):
@@ -487,6 +518,7 @@ class ClaimKeeper:
             self._is_alone = self._has_everything()
         if grantable or self._is_alone:
             self._serve(self._unspent(claim), self._runtime.now())
+            self._begin_turn()
             self._spent = claim.held
 
     def _start_refresh(self) -> _Job:

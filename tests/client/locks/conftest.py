@@ -8,11 +8,12 @@ import pytest
 import trio
 
 from qunfs.client.blocks.encrypted_store import EncryptedStore
+from qunfs.client.locks.interfaces import ClockReading
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.inodes import Inodes
 from qunfs.client.vfs.layer import FileLayer
-from qunfs.client.vfs.lock_coherence import FileLocks, LockerIdentity
+from qunfs.client.vfs.lock_coherence import FileLocks, LockerIdentity, TrioRuntime
 from qunfs.client.vfs.replication import RunningBlockAccess
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
@@ -68,6 +69,13 @@ class LockClient:
 def clock(autojump_clock):
     """A short name for ``autojump_clock``. pytest-trio only sees a clock among the test's own arguments."""
     return autojump_clock
+
+
+@pytest.fixture
+def repeatable(monkeypatch):
+    """Take the lockers' wall clocks from the simulated time, and their names from a seed."""
+    monkeypatch.setattr(TrioRuntime, "now", lambda _: ClockReading(trio.current_time(), int(trio.current_time() * 1e9)))
+    monkeypatch.setattr("os.urandom", random.Random(1).randbytes)
 
 
 @pytest.fixture

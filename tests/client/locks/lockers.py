@@ -1,6 +1,7 @@
 """In-process lock clients with file layers, on an in-memory namespace and trio's clock."""
 
 import errno
+from collections import Counter
 
 import pytest
 import trio
@@ -11,6 +12,7 @@ from qunfs.protocol.model.errors import OutcomeUnknown
 from tests.support.file_layers import ALICE, SUPERUSER
 
 TRIP_S = 0.001
+HOLD_S = 0.001
 
 
 class Link:
@@ -41,6 +43,46 @@ class Link:
         answer = await self.core.update(call)
         await self._pass()
         return answer
+
+
+class Crowd:
+    """Lockers that take one lock in a loop.  ``sent`` counts their operations, and ``waits`` has each one's waits."""
+
+    def __init__(self, sites, obj, nursery, hold_s=HOLD_S, think_s=0.0):
+        self.sent, self.waits, self.holder = counted(sites), {one: [] for one in sites}, None
+        for one in sites:
+            nursery.start_soon(self._loop, one, obj, hold_s, think_s)
+
+    async def _loop(self, one, obj, hold_s, think_s):
+        while True:
+            began = trio.current_time()
+            assert await one.take(lock(obj), wait=True)
+            assert self.holder is None
+            self.holder = one
+            self.waits[one].append(trio.current_time() - began)
+            await trio.sleep(hold_s() if callable(hold_s) else hold_s)
+            self.holder = None
+            assert not one.locker.unlock(lock(obj))
+            if think_s:
+                await trio.sleep(think_s)
+
+    async def measure(self, seconds):
+        """Return the number of locks that are granted in the next seconds."""
+        for record in (self.sent, *self.waits.values()):
+            record.clear()
+        await trio.sleep(seconds)
+        return sum(map(len, self.waits.values()))
+
+
+def counted(sites):
+    sent = Counter()
+
+    def counting(send):
+        return lambda *calls: (sent.update([calls[0].method]), send(*calls))[1]
+
+    for one in sites:
+        one.link.query, one.link.update = counting(one.link.query), counting(one.link.update)
+    return sent
 
 
 def lock(obj, owner=1, start=0, end=END, *, shared=False, kind=Kind.RECORD):

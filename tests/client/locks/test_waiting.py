@@ -2,75 +2,23 @@
 
 import errno
 import random
-from collections import Counter
 
 import pytest
 import trio
 
 from qunfs.client.locks.claims import Claim, ClaimClient
-from qunfs.client.locks.interfaces import ClockReading
 from qunfs.client.locks.poll_pacing import BEHIND_MAX_S
 from qunfs.client.locks.ranges import EVERYTHING
 from qunfs.client.locks.recall_mailbox import RELY_S
 from qunfs.client.locks.recall_tracker import ASK_AGAIN_S, OFFER_S, SILENCE_S
-from qunfs.client.vfs.lock_coherence import TrioRuntime
 from qunfs.objects import REGISTRY
 from qunfs.objects.locks import ASK, CLIENT_CLAIMS_MAX, HEAR, LOOK, PUBLISH, REVOKE
 from qunfs.protocol.model.errors import OutcomeUnknown
-from tests.client.locks.lockers import TRIP_S, Link, claims_on, fails, lock
+from tests.client.locks.lockers import HOLD_S, TRIP_S, Crowd, Link, claims_on, counted, fails, lock
 from tests.support import local_qu
 from tests.support.file_layers import ALICE
 
-pytestmark = pytest.mark.full
-
-HOLD_S = 0.001
-
-
-@pytest.fixture(autouse=True)
-def _repeatable(monkeypatch):
-    """Take the lockers' wall clocks from the simulated time, and their names from a seed."""
-    monkeypatch.setattr(TrioRuntime, "now", lambda _: ClockReading(trio.current_time(), int(trio.current_time() * 1e9)))
-    monkeypatch.setattr("os.urandom", random.Random(1).randbytes)
-
-
-class Crowd:
-    """Lockers that take one lock in a loop.  ``sent`` counts their operations, and ``waits`` has each one's waits."""
-
-    def __init__(self, sites, obj, nursery, hold_s=HOLD_S, think_s=0.0):
-        self.sent, self.waits, self.holder = counted(sites), {one: [] for one in sites}, None
-        for one in sites:
-            nursery.start_soon(self._loop, one, obj, hold_s, think_s)
-
-    async def _loop(self, one, obj, hold_s, think_s):
-        while True:
-            began = trio.current_time()
-            assert await one.take(lock(obj), wait=True)
-            assert self.holder is None
-            self.holder = one
-            self.waits[one].append(trio.current_time() - began)
-            await trio.sleep(hold_s() if callable(hold_s) else hold_s)
-            self.holder = None
-            assert not one.locker.unlock(lock(obj))
-            if think_s:
-                await trio.sleep(think_s)
-
-    async def measure(self, seconds):
-        """Return the number of locks that are granted in the next seconds."""
-        for record in (self.sent, *self.waits.values()):
-            record.clear()
-        await trio.sleep(seconds)
-        return sum(map(len, self.waits.values()))
-
-
-def counted(sites):
-    sent = Counter()
-
-    def counting(send):
-        return lambda *calls: (sent.update([calls[0].method]), send(*calls))[1]
-
-    for one in sites:
-        one.link.query, one.link.update = counting(one.link.query), counting(one.link.update)
-    return sent
+pytestmark = [pytest.mark.full, pytest.mark.usefixtures("repeatable")]
 
 
 async def queue_up(sites, obj):
@@ -84,6 +32,13 @@ async def queue_up(sites, obj):
 # --- rate, fairness and cost ------------------------------------------------------------------------------------------
 
 
+@pytest.fixture
+def _no_turns(monkeypatch):
+    """Make each lock a handover, whose cost a turn would hide."""
+    monkeypatch.setattr("qunfs.client.locks.claim_keeper.TURN_S", 0.0)
+
+
+@pytest.mark.usefixtures("_no_turns")
 @pytest.mark.parametrize(("count", "client"), [(2, None), (3, None), (12, 9), (30, None)])
 async def test_a_lock_costs_the_same_however_many_wait(site, clock, nursery, count, client):
     sites = [site(client) for _ in range(count)]
@@ -119,7 +74,7 @@ def _hints(monkeypatch):
     monkeypatch.setattr(Link, "watch", watch, raising=False)
 
 
-@pytest.mark.usefixtures("_hints")
+@pytest.mark.usefixtures("_hints", "_no_turns")
 @pytest.mark.parametrize("count", [2, 30])
 async def test_with_hints_a_lock_costs_one_query_however_long_it_is_held(site, clock, nursery, count):
     sites, chance = [site() for _ in range(count)], random.Random(1)
@@ -243,6 +198,7 @@ async def test_waiters_that_get_hints_still_skip_a_dead_one(site, clock):
     assert await request.wait(OFFER_S + 2 * BEHIND_MAX_S)
 
 
+@pytest.mark.usefixtures("_no_turns")
 @pytest.mark.parametrize(("count", "client"), [(24, 9), (100, None)])
 async def test_more_lockers_than_claims_all_get_their_turns(site, clock, nursery, count, client):
     sites = [site(client) for _ in range(count)]
@@ -266,6 +222,7 @@ async def test_lockers_that_return_soon_do_not_keep_their_slots(site, clock, nur
     assert all(crowd.waits.values())
 
 
+@pytest.mark.usefixtures("_no_turns")
 async def test_an_unlock_and_a_request_just_after_it_share_an_update(site, clock, nursery):
     sites = [site() for _ in range(3)]
     crowd = Crowd(sites, await sites[0].create(), nursery, think_s=TRIP_S)
