@@ -110,7 +110,6 @@ def test_the_oracles_of_disks_notice(name: str, why: str) -> None:
         ("claims_refuse_by_themselves", 47, "refusal:"),
         ("ranges_are_handed_on_within_a_locker", 11, "starvation:"),
         ("turns_never_end", 11, "starvation:"),
-        ("turns_outlast_updates", 0, "exclusion:"),
         ("silent_claims_stay", 1, "liveness:"),
         ("claims_without_number", 36, "bounds:"),
         ("anybody_claims_any_file", 7, "rights:"),

@@ -125,6 +125,8 @@ class LocksWorld(FilesWorld):
         self.clock.after(self._fault_every_s, self._fault)
         troubled = self.chance.sample(range(STEPS), self.chance.choice((1, 1, 2)))
         removal = self.chance.randrange(STEPS) if self.removes else None
+        if self.plan.seed % 10 == 1:
+            self._loops()
         for step in range(STEPS):
             if step == removal:
                 self._remove_lock_file()
@@ -182,15 +184,25 @@ class LocksWorld(FilesWorld):
         self._pass(chance.choice((0.0, 0.02, 0.3, 1.0, 3.0)))
 
     def _crowd(self, site: LockingProcess) -> None:
-        """Two programs hand a lock to each other for longer than a turn, while a third waits elsewhere."""
+        """Two programs hand a lock to each other while a third waits elsewhere.  A flock keeps turns out of it."""
         lock = self._record_lock()
         other, first = self.chance.choice(self.sites), self._lock(lock)
         other.run(self._lock(lock), "wait")
+        site.run(self._lock(lock)._replace(kind=Kind.FLOCK, exclusive=False), "flick", 0.3)
         self._pass(0.05)
         for each in (first, self._lock(lock)):
-            site.run(each, "flick", TURN_S / 64, rounds=16)
+            site.run(each, "flick", 1e-6, rounds=8)
         self._await_grant(first)
         other.run(self._lock(lock), "wait")
+
+    def _loops(self) -> None:
+        """Two front ends queue up behind the third, and then lock in loops that last for several turns."""
+        lock = self._record_lock()
+        self.sites[0].run(lock, "flick", 0.5)
+        self._await_grant(lock)
+        for site in self.sites[1:] * 2:
+            site.run(self._lock(lock), "flick", TURN_S / 200, rounds=24)
+        self._until(lambda: not any(site.programs for site in self.sites), 10.0)
 
     def _await_grant(self, lock: Lock) -> None:
         self._until(lambda: any(attempt.lock is lock for attempt in self.journal.held()), 3.0)

@@ -65,9 +65,9 @@ async def test_a_revoked_claim_has_no_turn(site, clock):
     await revoke(b, obj)
     test = a.locker.test(lock(obj, 2, 20, 30), ALICE)
     await test.outcome()
-    assert a.locker.unlock(lock(obj))
-    await a.locker.recover(obj)
-    assert not relock(a, obj, end=10)
+    await trio.sleep(TRIP_S)
+    assert a.locker.held(obj) == []
+    assert not a.locker.request(lock(obj, 3, end=10), ALICE).is_done
 
 
 async def test_a_shared_lock_has_no_turn(site, clock):
