@@ -1,4 +1,4 @@
-"""Read the path argument of an open(2) from the calling process's memory."""
+"""Read the path argument of a system call from the calling process's memory."""
 
 from functools import partial
 from typing import Final
@@ -9,8 +9,8 @@ from qunfs.host.proc_files import may_trace, read_string, read_within
 _TIMEOUT_S: Final = 1.0
 
 
-async def path_of_open(thread: int, call: bytes) -> bytes:
-    """Return the path that a thread passed to open or openat, or ``b""`` if it cannot be read."""
+async def path_of_call(thread: int, call: bytes) -> bytes:
+    """Return the path that a thread passed to a system call, or ``b""`` if it cannot be read."""
     if not (address := path_address(call)) or not may_trace():
         return b""
     return await read_within(_TIMEOUT_S, partial(read_string, thread, address), b"")

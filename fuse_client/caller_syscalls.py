@@ -43,11 +43,11 @@ class SyscallKind(Enum):
     LOOKS = auto()
     """A call such as stat or chmod, which may use a cached name."""
     REMOVES = auto()
+    """An unlink, but not an rmdir."""
     RENAMES = auto()
-    """Calls that remove or rename.  The kernel checks only the file types, and leaves the rest to the replicas."""
     OPENS = auto()
     USES = auto()
-    """Another call that needs its name to exist, such as execve or readlink."""
+    """Another call that needs its name to exist, such as rmdir, execve or readlink."""
     CLAIMS = auto()
     """A call that creates a name.  The kernel fails it with EEXIST if the LOOKUP succeeds."""
     WRITES = auto()
@@ -62,14 +62,14 @@ _CALLS: Final = {
     # and (l)listxattr, which ls -l calls for each entry.
     ("x86_64", SyscallKind.LOOKS): (4, 6, 262, 332, 21, 269, 439, 90, 268, 94, 260, 280, 191, 192, 194, 195),
     ("aarch64", SyscallKind.LOOKS): (79, 291, 48, 439, 53, 54, 88, 8, 9, 11, 12),
-    # unlink(at), rmdir
-    ("x86_64", SyscallKind.REMOVES): (87, 263, 84),
+    # unlink(at)
+    ("x86_64", SyscallKind.REMOVES): (87, 263),
     ("aarch64", SyscallKind.REMOVES): (35,),
     # rename(at), but not renameat2, which may also require that the target does not exist
     ("x86_64", SyscallKind.RENAMES): (82, 264),
     ("aarch64", SyscallKind.RENAMES): (38,),
-    # readlink(at), chdir, execve, (f)truncate, statfs; (l)setxattr and (l)removexattr
-    ("x86_64", SyscallKind.USES): (89, 267, 80, 59, 76, 77, 137, 188, 189, 197, 198),
+    # rmdir, readlink(at), chdir, execve, (f)truncate, statfs; (l)setxattr and (l)removexattr
+    ("x86_64", SyscallKind.USES): (84, 89, 267, 80, 59, 76, 77, 137, 188, 189, 197, 198),
     ("aarch64", SyscallKind.USES): (78, 49, 221, 45, 46, 43, 5, 6, 14, 15),
     # mkdir(at), mknod(at), link(at), symlink(at), bind
     ("x86_64", SyscallKind.CLAIMS): (83, 258, 133, 259, 86, 265, 88, 266, 49),
@@ -91,6 +91,12 @@ _POLL_DELAYS_S: Final = (0.0, 0.0, *[0.001] * 50, *[0.01] * 500)
 
 _FLAGS_AT: Final = {"x86_64": {b"2": 2, b"257": 3}, "aarch64": {b"56": 3}}.get(os.uname().machine, {})
 """Index of the flags of open and openat among the fields of /proc/PID/syscall, by system call number."""
+_PATH_AT: Final = {
+    "x86_64": {b"2": 0, b"257": 1, b"83": 0, b"258": 1, b"87": 0, b"263": 1, b"84": 0},
+    "aarch64": {b"56": 1, b"34": 1, b"35": 1},
+}.get(os.uname().machine, {})
+"""Index of the path among the arguments of open(at), mkdir(at), unlink(at) and rmdir, which each walk only one."""
+_UNLINKAT: Final = {"x86_64": b"263", "aarch64": b"35"}.get(os.uname().machine, b"none")
 _CREAT: Final = b"85" if os.uname().machine == "x86_64" else b"none"
 
 _STACK_AT: Final = 6
@@ -153,8 +159,11 @@ async def wait_for_call(thread: int) -> bytes:
 @lru_cache(maxsize=256)  # Each component of a path is looked up with the same call.
 def purpose_in(call: bytes) -> SyscallKind:
     """Classify a system call, given as a line of /proc/PID/syscall."""
+    number, arguments = _parse(call)
+    if number == _UNLINKAT and arguments[2]:  # AT_REMOVEDIR
+        return SyscallKind.USES
     if (flags := _flags_of_open(call)) is None:
-        return _PURPOSES.get(_parse(call)[0], SyscallKind.UNKNOWN)
+        return _PURPOSES.get(number, SyscallKind.UNKNOWN)
     return SyscallKind.CLAIMS if flags & os.O_CREAT and flags & os.O_EXCL else SyscallKind.OPENS
 
 
@@ -165,9 +174,9 @@ def is_read_only(call: bytes) -> bool:
 
 
 def path_address(call: bytes) -> int:
-    """Return the address of the path that was passed to open or openat."""
-    fields = call.split(b" ")
-    return int(fields[_FLAGS_AT[fields[0]] - 1], 16)
+    """Return the address of the one path that a system call walks, or 0 if that is not known."""
+    number, arguments = _parse(call)
+    return arguments[_PATH_AT[number]] if number in _PATH_AT else 0
 
 
 def has_o_trunc(thread: int, writes: bool) -> bool | None:
@@ -189,9 +198,12 @@ def flags_of_creation(thread: int, proc: str = "/proc") -> int:
     return flags if creates and b" fuse_atomic_open+" in read_proc(f"{proc}/{thread}/stack") else 0
 
 
-def is_on_the_way(thread: int) -> bool:
-    """Return whether a thread's kernel stack shows that its LOOKUP is for an intermediate path component."""
-    return b" link_path_walk" in read_proc(f"/proc/{thread}/stack")
+def is_of_last_name(thread: int, path: bytes) -> bool:
+    """Return whether a LOOKUP is certainly for the last name of a path that does not end in a slash."""
+    if b"/" not in path:
+        return bool(path)
+    stack = read_proc(f"/proc/{thread}/stack")
+    return b" fuse_" in stack and b" link_path_walk" not in stack and not path.endswith(b"/")
 
 
 def is_of_new_name(thread: int) -> bool:

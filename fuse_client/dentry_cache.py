@@ -18,13 +18,12 @@ from qunfs.client.vfs.namespace import KernelNameHooks, Name
 from qunfs.fuse_client.binding.attributes import void_in_kernel
 from qunfs.fuse_client.binding.interrupts import interruptible, requester
 from qunfs.fuse_client.binding.notifications import CAN_EXPIRE, drop_name, expire_name, to_kernel
-from qunfs.nfs.name_cache_waits import NAME_CACHE_TIMEOUT_S
 from qunfs.objects.ids import ROOT, is_directory
 
 DELEGATED_S: Final = 1.0
 """Maximum time for which the kernel caches the name of an object delegated to this mount, if the lease lasts."""
-FILLED_S: Final = 1.0
-"""Time for which a directory is assumed to be non-empty after an entry was seen in it."""
+_ROUNDING_S: Final = 0.05
+"""Time by which the kernel may exceed the timeout of a name."""
 
 SLACK_S: Final = 2.0
 """Time after a name expires during which a request may still use it, because its path walk began earlier."""
@@ -33,7 +32,6 @@ CROSSING_S: Final = 0.02
 """Time that the kernel is given to move its dentry after the reply to a RENAME."""
 
 NAMES_OF_OBJECT_MAX: Final = 8
-_DEPTH_MAX: Final = 32
 
 DROP_S: Final = 1.0
 """Timeout for the kernel to drop a name.  That needs a directory lock, which the calling program may hold."""
@@ -82,31 +80,6 @@ class DentryTracker(KernelNameHooks):
         """Return the names under which the replicas recently found an object, for calls that may still be running."""
         return [each for each in self.of(obj) if each.seen and each.seen_at > self._now() - SLACK_S]
 
-    def last_path_below(self, directory: int) -> list[Dentry]:
-        """Return the path that was last used below a directory, down to the first entry delegated to this mount."""
-        path: list[Dentry] = []
-        while len(path) < _DEPTH_MAX and (inode := self._inodes.get(directory)) and inode.below:
-            if not self.has(inode.below):
-                break
-            path.append(inode.below)
-            if self.is_delegated(inode.below):
-                break
-            directory = inode.below.object
-        return path
-
-    def contains_delegated(self, directory: int) -> bool:
-        """Return whether a directory certainly has a delegated descendant, so no other client can have removed it."""
-        path, oldest = self.last_path_below(directory), self._now() - NAME_CACHE_TIMEOUT_S
-        if not path or not self.is_delegated(path[-1]):
-            return False
-        known = [(each.object, self._files.names.known(each.directory, each.name)) for each in path[:-1]]
-        return all(binding and binding.object == obj and binding.asked > oldest for obj, binding in known)
-
-    def has_entries(self, directory: int) -> bool:
-        """Return whether a directory was recently seen non-empty.  Another mount can remove an empty one at once."""
-        inode = self._inodes.get(directory)
-        return inode is not None and inode.filled + FILLED_S > self._now()
-
     def may_be_below(self, directory: int, obj: int) -> bool:
         """Return whether an object may be below a directory.
 
@@ -127,10 +100,10 @@ class DentryTracker(KernelNameHooks):
             if not (self.is_delegated(dentry) and self._keeps_lease_for(dentry.object)):
                 return 0.0
             until = min(until, now + DELEGATED_S)
-            self._lease_needed_until = max(self._lease_needed_until, until + NAME_CACHE_TIMEOUT_S)
+            self._lease_needed_until = max(self._lease_needed_until, until + _ROUNDING_S)
         if until <= now or dentry.asked < self._outdated:
             return 0.0
-        dentry.until = max(dentry.until, until + NAME_CACHE_TIMEOUT_S)  # The kernel rounds the timeout up.
+        dentry.until = max(dentry.until, until + _ROUNDING_S)
         return until - now
 
     def bind(self, directory: int, name: bytes, obj: int, asked: float, lease: bytes = b"") -> Dentry:
@@ -139,8 +112,7 @@ class DentryTracker(KernelNameHooks):
         if dentry is None or dentry.object != obj:
             dentry = self._named[directory, name] = Dentry(directory, name, obj)
         dentry.asked, dentry.lease = max(asked, dentry.asked), lease or dentry.lease
-        parent = self._inodes.use(directory)
-        parent.filled = max(asked, parent.filled)
+        self._inodes.use(directory)
         inode = self._inodes.use(obj)
         if is_directory(obj):
             inode.parent, inode.moving_to = directory, None
@@ -175,13 +147,7 @@ class DentryTracker(KernelNameHooks):
         return dentry
 
     def made(self, directory: int, name: bytes, obj: int, asked: float) -> Dentry:
-        return self.walked(self.bind(directory, name, obj, asked, self._files.write_back.lease_on(obj)))
-
-    def walked(self, dentry: Dentry) -> Dentry:
-        """Record that a program has used a name, which predicts the next path through its directory."""
-        if dentry.lease or is_directory(dentry.object):
-            self._inodes.use(dentry.directory).below = dentry
-        return dentry
+        return self.bind(directory, name, obj, asked, self._files.write_back.lease_on(obj))
 
     def renamed(self, source: Name, target: Name, obj: int, swapped: int, asked: float) -> None:
         moved, replaced = self.remove(*source), self.remove(*target)
@@ -195,7 +161,7 @@ class DentryTracker(KernelNameHooks):
             moved = self.made(directory, name, obj, asked)
         else:
             moved = self.bind(directory, name, dentry.object, -math.inf)
-        moved.until = max(moved.until, self._now() + NAME_CACHE_TIMEOUT_S if dentry is None else dentry.until)
+        moved.until = max(moved.until, self._now() + _ROUNDING_S if dentry is None else dentry.until)
         # The notification for the old name waits for this rename, and then misses the dentry, which keeps its timeout.
         if dentry in self._to_expire:
             self._to_expire.append(moved)
@@ -243,7 +209,7 @@ class DentryTracker(KernelNameHooks):
         async with self._expiring:
             self._files.names.outdate()
             self._outdated = now = self._now()
-            young = self._inodes.used_within(self._timeout + NAME_CACHE_TIMEOUT_S) if CAN_EXPIRE else ()
+            young = self._inodes.used_within(self._timeout + _ROUNDING_S) if CAN_EXPIRE else ()
             cached = [each for _, inode in young for each in inode.names if each.until > now and self.has(each)]
             self._to_expire = cached = [each for each in cached if not (lease and each.lease == lease)]
             sent, timed_out = 0, max((each.until for each in cached), default=now)
@@ -299,7 +265,7 @@ class DentryTracker(KernelNameHooks):
     # --- leases -------------------------------------------------------------------------------------------------------
 
     def _keeps_lease_for(self, obj: int) -> bool:
-        return self._client is not None and self._client.stays_delegated(obj, DELEGATED_S + NAME_CACHE_TIMEOUT_S)
+        return self._client is not None and self._client.stays_delegated(obj, DELEGATED_S + _ROUNDING_S)
 
     def _is_lease_needed(self) -> bool:
         """Return whether the kernel may cache names that need the delegation lease, and start expiring them if so.

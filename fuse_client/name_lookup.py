@@ -26,13 +26,14 @@ from qunfs.fuse_client.attribute_requests import AttributeReader, required
 from qunfs.fuse_client.binding.attributes import entry_attributes, set_node_id
 from qunfs.fuse_client.binding.handlers import T, handler
 from qunfs.fuse_client.binding.interrupts import NO_THREAD, interruptible
+from qunfs.fuse_client.caller_memory import path_of_call
 from qunfs.fuse_client.caller_syscalls import (
     SyscallKind,
     flags_of_creation,
     has_o_trunc,
+    is_of_last_name,
     is_of_new_name,
     is_of_renamed_name,
-    is_on_the_way,
     purpose_in,
     wait_for_call,
 )
@@ -40,12 +41,11 @@ from qunfs.fuse_client.dentry_cache import SLACK_S, DentryTracker, run_concurren
 from qunfs.fuse_client.directories import Directories
 from qunfs.fuse_client.path_resolver import PathResolver, ResolvedComponent, cache_lookup
 from qunfs.fuse_client.prefetch import DOTS
-from qunfs.nfs.name_cache_waits import CACHED_FILE_TYPES, NAME_CACHE_TIMEOUT_S
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import LOOKUP3res, fattr3, ftype3, nfsstat3, sattr3
+from qunfs.nfs.types import LOOKUP3res, fattr3, nfsstat3, sattr3
 from qunfs.objects.codes import NAME_MAX, REPLICATED
 from qunfs.objects.ids import is_directory
-from qunfs.objects.permissions import SEARCH, WRITE
+from qunfs.objects.permissions import READ, SEARCH, WRITE
 from qunfs.protocol.model.errors import OperationRefused
 from qunfs.protocol.model.operation import Credentials
 
@@ -54,8 +54,11 @@ log = logging.getLogger(__name__)
 _PLACEHOLDERS: Final = count(1 << 63)
 """A generator of FUSE node ids that belong to no object."""
 _FOREVER_S: Final = 1e9
-_NEED_NAME: Final = (SyscallKind.OPENS, SyscallKind.USES, SyscallKind.REMOVES, SyscallKind.RENAMES)
-"""The calls that cannot fail with EEXIST because a LOOKUP has succeeded."""
+_ALL_RIGHTS: Final = READ | WRITE | SEARCH
+_MODE_AGE_S: Final = 0.05
+"""Maximum age of the attributes with which a directory's leased name is answered.  A chmod may be noticed this late."""
+_SAME_CALL_S: Final = 0.05
+"""Longest gap between a LOOKUP and an OPEN that count as parts of one system call."""
 _TRUNCATION_S: Final = 0.25
 """Minimum time for which a name is remembered after its LOOKUP, so that a following truncation can recheck it."""
 
@@ -110,16 +113,16 @@ class NameLookup:
     def leased(self, parent: int, name: bytes, who: Credentials, thread: int) -> pyfuse3.EntryAttributes | None:
         """Return the entry for a name from read leases, or None if :meth:`lookup` is needed.  Raises FUSEError(ENOENT).
 
-        The result is as recent as a query's, so it suits every system call.
+        The name is as recent as a query's, so it suits every system call.
         """
         files, dentries, now = self._files, self._dentries, self._inodes.now()
         directory = files.leased(parent, who)
         if directory is None or (obj := directory.find(name)) is None:
             return None
-        had, child = dentries.at(parent, name), files.leased(obj, who) if obj else None
-        if had and (had.object != obj or dentries.was_renaming(had, now)):
+        dentry, child = dentries.at(parent, name), self._leased_child(obj, who, now) if obj else None
+        if dentry and (dentry.object != obj or dentries.was_renaming(dentry, now)):
             return None
-        if obj and (child is None or not self._is_plain(parent, obj, had)):
+        if obj and (child is None or not self._is_plain(parent, obj, dentry)):
             return None
         self._directories.looked_up(parent)
         self._paths.next_step(thread, parent, name)
@@ -129,17 +132,29 @@ class NameLookup:
             self._names.found(directory.attributes, [(name, obj)], now)
         if child is None:
             raise pyfuse3.FUSEError(errno.ENOENT)
-        found, dentry = child.attributes, had
+        found, asked = child
         known = self._inodes.newest(obj)
         # Paths share their first components, whose records need not be renewed at each walk.
-        if not (dentry and known and known[0] is found and now < dentry.asked + NAME_CACHE_TIMEOUT_S):
-            files.learn(found, now)
-            dentry = dentries.walked(dentries.bind(parent, name, obj, now))
+        if not (dentry and known and known[0] is found and now < dentry.asked + _MODE_AGE_S):
+            files.learn(found, asked)
+            dentry = dentries.bind(parent, name, obj, now)
         dentry.found, dentry.seen = now, None
         if self._revalidate and not is_directory(obj):
             dentry.seen, dentry.seen_at = found, now
             remember(self.last_found, thread, dentry)
-        return self._attributes.entry(found, now, 0.0 if self._revalidate else dentries.keep(dentry))
+        return self._attributes.entry(found, asked, 0.0 if self._revalidate else dentries.keep(dentry))
+
+    def _leased_child(self, obj: int, who: Credentials, now: float) -> tuple[fattr3, float] | None:
+        """Return the attributes that may go with a leased name and the time of their request, or None.
+
+        A directory that keeps changing has no lease.  Recent attributes suffice if they make the kernel refuse nothing.
+        """
+        if (view := self._files.leased(obj, who)) is not None:
+            return view.attributes, now
+        held = self._files.cached(obj) if is_directory(obj) else None
+        if held is None or held[1] + _MODE_AGE_S <= now:
+            return None
+        return held if held[0].granted_to(who, _ALL_RIGHTS) == _ALL_RIGHTS else None
 
     def _is_plain(self, parent: int, obj: int, had: Dentry | None) -> bool:
         """Return whether the kernel knows an object by no other name, and may not cache this one as delegated."""
@@ -178,7 +193,7 @@ class NameLookup:
             await dentries.make_way(parent, obj)
         elif has_other_names and await self._would_skip_rename(parent, name, obj, who, thread, arrival):
             return self._placeholder(parent, name, found.attributes)
-        dentry = dentries.walked(dentries.bind(parent, name, obj, found.bound, found.lease))
+        dentry = dentries.bind(parent, name, obj, found.bound, found.lease)
         dentry.found = self._inodes.now()
         if found.call is not None and (purpose := purpose_in(found.call)) is not SyscallKind.LOOKS:
             dentry.seen, dentry.seen_at = found.attributes, dentry.found
@@ -195,11 +210,7 @@ class NameLookup:
     def was_found_for(self, thread: int, call: bytes, obj: int) -> bool:
         """Return whether the replicas have just looked up this object for this same open(2).  Consume the record."""
         opening = self._opening.pop(thread, None)
-        return (
-            opening is not None
-            and opening[:2] == (call, obj)
-            and opening[2] + NAME_CACHE_TIMEOUT_S > self._inodes.now()
-        )
+        return opening is not None and opening[:2] == (call, obj) and opening[2] + _SAME_CALL_S > self._inodes.now()
 
     def forget_open(self, thread: int) -> None:
         """Discard the lookup result for a thread's open(2), because the thread's next request was not the OPEN."""
@@ -248,20 +259,21 @@ class NameLookup:
 
     async def is_any_lost(self, dentries: list[Dentry], who: Credentials) -> bool:
         """Query the replicas, and return whether any of these names no longer refers to its object."""
-        results = await self._look_up_all([(each.directory, each.name) for each in dentries], who)
-        pairs = zip(dentries, results, strict=True)
-        return any(now.object != each.object and now.status is not nfsstat3.NFS3ERR_ACCES for each, now in pairs)
+        lost: list[bool] = []
 
-    async def _look_up_all(self, names: list[tuple[int, bytes]], who: Credentials) -> list[LOOKUP3res]:
-        """Look up several names in one round trip, and cache the results."""
-        asked, results = self._inodes.now(), {}
+        async def ask(dentry: Dentry) -> None:
+            result = await self._look_up(dentry.directory, dentry.name, who)
+            lost.append(result.object != dentry.object and result.status is not nfsstat3.NFS3ERR_ACCES)
 
-        async def ask(directory: int, name: bytes) -> None:
-            result = results[directory, name] = await self._service.lookup(who, directory, name)
-            cache_lookup(self._files, name, result, asked)
+        await run_concurrently(*[partial(ask, each) for each in dentries])
+        return any(lost)
 
-        await run_concurrently(*[partial(ask, *name) for name in names])
-        return [results[name] for name in names]
+    async def _look_up(self, directory: int, name: bytes, who: Credentials) -> LOOKUP3res:
+        """Look a name up, and cache the result."""
+        asked = self._inodes.now()
+        result = await self._service.lookup(who, directory, name)
+        cache_lookup(self._files, name, result, asked)
+        return result
 
     async def _find(self, parent: int, name: bytes, who: Credentials, thread: int) -> _LookupResult:
         """Resolve a name from the caches if the caller's system call allows that, and otherwise from the replicas."""
@@ -282,9 +294,12 @@ class NameLookup:
             found = self._from_cache(parent, name, who, thread, purpose)
             if found is None and purpose is SyscallKind.LOOKS and await ahead.missed(parent, name, who):
                 found = self._from_cache(parent, name, who, thread, purpose)
-            elif found is None and purpose is SyscallKind.OPENS:
+            elif found is None and purpose is not SyscallKind.LOOKS:
                 step = await self._paths.resolve(thread, call, who, parent, name, step)
                 found = step and self._from_step(step)
+            elif purpose is SyscallKind.REMOVES and self._revalidate:
+                # A file that is anywhere else in the path would give ENOTDIR, whatever its name has become.
+                found = found if is_of_last_name(thread, await path_of_call(thread, call)) else None
         return found or await self._from_service(parent, name, who, thread, call)
 
     def _from_step(self, step: ResolvedComponent) -> _LookupResult | None:
@@ -297,15 +312,6 @@ class NameLookup:
         if held is None or held[1] < step.asked:
             return None
         return _LookupResult(*held, step.asked, call=step.call if self._revalidate else None)
-
-    def _next_names(self, directory: int, purpose: SyscallKind) -> list[tuple[int, bytes]]:
-        """Return the subdirectories that the caller will probably look up next, if caching them now would help."""
-        path = self._dentries.last_path_below(directory)
-        if path and self._dentries.is_delegated(path[-1]):
-            path.pop()
-        elif purpose is SyscallKind.UNKNOWN and self._revalidate:
-            return []
-        return [(each.directory, each.name) for each in path if is_directory(each.object)]
 
     def _from_cache(
         self, parent: int, name: bytes, who: Credentials, thread: int, purpose: SyscallKind
@@ -329,7 +335,10 @@ class NameLookup:
                 return None
             raise StatusError(nfsstat3.NFS3ERR_NOENT)
         held = self._inodes.newest(known.object)
-        if held is None:
+        # Before an unlink, the kernel checks only these things.  The replicas then remove whatever has the name.
+        is_unlink = purpose is SyscallKind.REMOVES and not is_directory(known.object) and not known.sticky
+        may_be_stale = purpose is SyscallKind.LOOKS or (is_unlink and self._may_change(parent, who))
+        if held is None or (self._revalidate and not may_be_stale):
             return None
         attributes, asked = held
         if self._inodes.left(asked) <= 0:
@@ -337,27 +346,7 @@ class NameLookup:
                 return None
             if purpose is SyscallKind.OPENS and is_directory(known.object) and self._inodes.left(self._inodes.now()):
                 return None  # The kernel would send a GETATTR for each directory.  One query can resolve them all.
-        # A read lease keeps confirming the name, but not the child's mode, which the kernel will check.
-        client = self._files.write_back.client
-        confirmed = min(known.asked, asked) if client and client.read_lease(parent) else known.asked
-        may_answer = not self._revalidate or self._may_answer(attributes, confirmed, thread, purpose)
-        return _LookupResult(attributes, asked, known.asked) if may_answer else None
-
-    def _may_answer(self, found: fattr3, bound: float, thread: int, purpose: SyscallKind) -> bool:
-        """Return whether the caller's system call may use a cached name that was last confirmed at time ``bound``.
-
-        With a stale name, an exclusive create would wrongly fail, and a rename between two hard links would be skipped.
-        """
-        if purpose is SyscallKind.LOOKS:
-            return True
-        if bound + NAME_CACHE_TIMEOUT_S <= self._inodes.now() or found.type not in CACHED_FILE_TYPES:
-            return False
-        if found.type is ftype3.NF3DIR:
-            # Another mount's rmdir does not wait for name caches to expire, so the directory may be gone.
-            if purpose in _NEED_NAME and self._dentries.has_entries(found.fileid):
-                return True
-            return self._dentries.contains_delegated(found.fileid) or is_on_the_way(thread)
-        return purpose is SyscallKind.REMOVES or (purpose is SyscallKind.RENAMES and found.nlink == 1)
+        return _LookupResult(attributes, asked, known.asked)
 
     async def _from_service(
         self, parent: int, name: bytes, who: Credentials, thread: int, call: bytes
@@ -365,9 +354,9 @@ class NameLookup:
         """Look a name up on the replicas and cache the result.  Raises StatusError if the lookup fails."""
         asked, expected = self._inodes.now(), self._names.object_at(parent, name)
         lease = self._files.write_back.lease_on(expected) if expected else b""
-        purpose = purpose_in(call)
-        ask = partial(self._look_up_all, [(parent, name), *self._next_names(expected or 0, purpose)], who)
-        result, *_ = await (self._attributes.renewal.along_with(ask, who) if purpose is SyscallKind.LOOKS else ask())
+        ask = partial(self._look_up, parent, name, who)
+        only_looks = purpose_in(call) is SyscallKind.LOOKS
+        result = await (self._attributes.renewal.along_with(ask, who) if only_looks else ask())
         had = self._dentries.at(parent, name)
         if had is not None and had.object != result.object and self._files.has_contents_here(had.object):
             # If another mount has removed the old file, this fetch deletes its local contents.
@@ -425,14 +414,14 @@ class NameLookup:
     def _creation_flags(self, directory: int, credentials: Credentials, thread: int) -> int:
         """Return the flags of the open(2) that will send a CREATE if this LOOKUP finds nothing, or 0.
 
-        If the kernel itself refuses to create, it sends no CREATE and never learns that the name exists by now.  So the
-        directory's mode must allow creating, even for the superuser, who may lack the capability to override it.
+        If the kernel itself refuses to create, it sends no CREATE and never learns that the name exists by now.
         """
+        return flags_of_creation(thread) if self._may_change(directory, credentials) else 0
+
+    def _may_change(self, directory: int, who: Credentials) -> bool:
+        """Return whether a directory's mode lets a user change it.  The superuser may lack the means to override it."""
         held = self._inodes.fresh(directory)
-        if held is None:
-            return 0
-        mode, needed = held[0].granted_to(credentials, WRITE | SEARCH), WRITE | SEARCH
-        return flags_of_creation(thread) if mode & needed == needed else 0
+        return held is not None and held[0].granted_to(who, WRITE | SEARCH) & (WRITE | SEARCH) == WRITE | SEARCH
 
 
 def _owns(credentials: Credentials, attributes: fattr3) -> bool:

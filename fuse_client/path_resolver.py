@@ -1,4 +1,4 @@
-"""Resolve the whole path of an open in one round trip (docs/internals/file-layer.md).
+"""Resolve the whole path of an open, mkdir or removal in one round trip (docs/internals/file-layer.md).
 
 The kernel sends one LOOKUP for each component, and waits for each reply.  When a directory in the path has to be
 revalidated and no read lease covers it, the mount reads the path from the caller's memory, predicts the other
@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from qunfs.base.bounded_dict import remember
 from qunfs.client.vfs.files import FileTable
 from qunfs.client.vfs.namespace import Name
-from qunfs.fuse_client.caller_memory import path_of_open
+from qunfs.fuse_client.caller_memory import path_of_call
 from qunfs.fuse_client.caller_syscalls import is_read_only
 from qunfs.fuse_client.dentry_cache import run_concurrently
 from qunfs.nfs.service import MetadataService
@@ -69,16 +69,16 @@ class PathResolver:
     async def resolve(
         self, thread: int, call: bytes, who: Credentials, directory: int, name: bytes, step: ResolvedComponent | None
     ) -> ResolvedComponent | None:
-        """Resolve a name together with the rest of an open's path.  Return None if an ordinary LOOKUP is needed.
+        """Resolve a name together with the rest of a call's path.  Return None if an ordinary LOOKUP is needed.
 
         ``step`` is the result of :meth:`next_step`.  It is used only if it belongs to this call, since it may be left
-        over from an open that the kernel abandoned.
+        over from a call that the kernel abandoned.
         """
         inodes = self._files.inodes
         if not inodes.left(inodes.now()) or (step is None and not self._subdirectory(directory, name)):
             # Resolving ahead needs the attribute cache, and a cached subdirectory from which to predict the next names.
             return None
-        path = await path_of_open(thread, call)
+        path = await path_of_call(thread, call)
         if step is not None and (step.call, step.path) == (call, path) and inodes.left(step.asked):
             return step
         self._ahead.pop(thread, None)
@@ -111,8 +111,8 @@ class PathResolver:
     def _names_from(self, directory: int, name: bytes, path: bytes, is_reading: bool) -> list[Name]:
         """Return the LOOKUPs that the kernel will probably send for a path, starting with the current one."""
         rest = self._components_after(directory, name, path)
-        # Leave the last name of a writing open to a separate query, because only that returns the authenticated version
-        # histories that a later update of the file must carry.
+        # Leave the last name of a call that writes to a separate query, because only that returns the authenticated
+        # version histories that a later update of the file must carry.
         if not is_reading:
             del rest[-1:]
         names = [(directory, name)]

@@ -205,7 +205,7 @@ class Procedures:
         """Callback for each root hash of file contents that the replicas send, with the attributes and the user."""
         self.on_no_xattrs: Callable[[fattr3, Credentials], None] | None = None
         """Callback for each GETATTR reply which says that the user can list no extended attributes besides ACLs."""
-        self._name_cache_waits = NameCacheWaits()
+        self._name_cache_waits = NameCacheWaits(getattr(core, "has_old_mounts", lambda: False))
         self._full: dict[int, None] = {}
         """Directories that had at least NEAR_MAX subdirectories when last seen, oldest first."""
         self._receipt: tuple[bytes, int] | None = None

@@ -82,9 +82,6 @@ class RenameProcedures(Procedures):
         ``hint`` and ``to_hint`` are the ids that the names probably have.  A ``to_hint`` of 0 means that the target
         does not exist.  ``before_naming`` is called with each object that is about to get a new name, and with whether
         it takes that name from another object.
-
-        The call takes 55 ms longer if a directory is renamed or a name changes its file type: see
-        :mod:`qunfs.nfs.name_cache_waits`.
         """
         move = _RenameState(from_dir, from_name, to_dir, to_name, flags, hint, to_hint, before_naming=before_naming)
         refused = _refuse(move)
@@ -101,7 +98,7 @@ class RenameProcedures(Procedures):
         return RENAME3res(nfsstat3.NFS3ERR_JUKEBOX)
 
     async def _wait_out_name_caches(self, move: _RenameState, reply: Reply) -> None:
-        """Wait until no mount can act on a stale cache entry for either of the two names."""
+        """Wait until no mount of protocol 17 can act on a stale cache entry for either of the two names."""
         moved, replaced = reply.result
         self._name_cache_waits.name_taken(move.from_dir, move.from_name, reply.attributes(moved))
         self._name_cache_waits.name_taken(move.to_dir, move.to_name, reply.attributes(replaced))

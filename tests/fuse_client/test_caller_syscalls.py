@@ -3,6 +3,7 @@
 import errno
 import os
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import chdir
 from pathlib import Path
 
 import pyfuse3
@@ -39,7 +40,7 @@ def two(mounter, namespace):
         assert "Traceback" not in mount.text()
 
 
-def make(path: Path, flags: int) -> int:
+def make(path: Path | str, flags: int) -> int:
     """Open a file and close it; its inode."""
     fd = os.open(path, flags, 0o666)
     try:
@@ -57,14 +58,14 @@ def lookups(namespace, body) -> int:
 @needs_stacks
 @pytest.mark.skipif(OPENAT is None, reason="the number of openat is not known here")
 def test_what_is_created_is_not_looked_up(two, namespace):
-    a, _ = two
-    assert lookups(namespace, lambda: make(a / "new", CREATE)) == 0
-    assert lookups(namespace, lambda: make(a / "exclusive", EXCLUSIVE)) == 0
-    assert lookups(namespace, lambda: (a / "none").exists()) == 1
-    assert lookups(namespace, lambda: make(a / "none", EXCLUSIVE)) == 0
-    (a / "none").unlink()
-    assert lookups(namespace, lambda: make(a / "none", CREATE)) == 1, "a name that comes and goes"
-    assert lookups(namespace, lambda: make(a / "read", os.O_CREAT | os.O_RDONLY)) == 1
+    with chdir(two[0]):
+        assert lookups(namespace, lambda: make("new", CREATE)) == 0
+        assert lookups(namespace, lambda: make("exclusive", EXCLUSIVE)) == 0
+        assert lookups(namespace, lambda: Path("none").exists()) == 1
+        assert lookups(namespace, lambda: make("none", EXCLUSIVE)) == 0
+        Path("none").unlink()
+        assert lookups(namespace, lambda: make("none", CREATE)) == 1, "a name that comes and goes"
+        assert lookups(namespace, lambda: make("read", os.O_CREAT | os.O_RDONLY)) == 1
 
 
 @needs_stacks
@@ -73,8 +74,9 @@ def test_a_directory_in_which_much_is_created_is_listed_once(two, namespace):
     a, b = two
     (b.parent / "e").mkdir()
     before = namespace.calls()
-    for number in range(20):
-        make(a.parent / "e" / f"{number}", CREATE)
+    with chdir(a.parent / "e"):
+        for number in range(20):
+            make(f"{number}", CREATE)
     calls = namespace.calls()
     assert calls["dir.readdir"] - before.get("dir.readdir", 0) == 1
     assert calls["dir.lookup"] - before["dir.lookup"] == 1 + PATIENCE_MIN, "the directory, and names until it is listed"

@@ -126,7 +126,7 @@ def test_the_holder_opens_by_the_present_names(holder, other, moved):
 
 
 def test_a_name_that_is_renamed_during_a_recall_leaves_the_kernels_cache(default, other):
-    """A directory's rename takes 55 ms, so one is nearly always in progress when the holder expires its names."""
+    """A rename is often in progress when the holder expires its names."""
     here, made = default.delegated(), []
     with ThreadPoolExecutor() as threads:
         recalling = threads.submit(other.view(here).chmod, 0o750)

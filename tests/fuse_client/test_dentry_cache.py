@@ -17,12 +17,12 @@ from qunfs.client.vfs.name_cache import NameCache
 from qunfs.fuse_client import caller_syscalls
 from qunfs.fuse_client.dentry_cache import SLACK_S, DentryTracker
 from qunfs.fuse_client.operations import QunfsOperations
-from qunfs.nfs.name_cache_waits import NAME_CACHE_TIMEOUT_S
 from qunfs.nfs.service import MetadataService
-from qunfs.nfs.types import createmode3, sattr3
+from qunfs.nfs.types import RENAME_EXCHANGE, createmode3, sattr3
 from qunfs.objects.ids import ROOT
 from qunfs.protocol.model.errors import OperationGivenUp
 from qunfs.protocol.model.operation import Credentials
+from tests.fuse_client.cold_mount import NUMBERS
 from tests.support.journal_samples import FIELDS
 from tests.support.served_namespace import SERVERS, new_core
 
@@ -72,12 +72,6 @@ async def fails_with(code, request):
     assert raised.value.errno == code
 
 
-def record_lookups(service, monkeypatch):
-    asked, lookup = [], service.lookup
-    monkeypatch.setattr(service, "lookup", lambda who, at, name: asked.append(name) or lookup(who, at, name))
-    return asked
-
-
 async def test_the_kernel_caches_no_name_that_another_client_can_change(autojump_clock, service, store):
     mount = QunfsOperations(service, store)
     await make_path(service, b"d", b"entry")
@@ -87,24 +81,33 @@ async def test_the_kernel_caches_no_name_that_another_client_can_change(autojump
     assert [(await mount.lookup(ROOT, name, CONTEXT)).entry_timeout for name in (b"d", b"f", b"link")] == [0, 0, 0]
 
 
-async def test_renaming_a_directory_outlasts_the_belief_in_its_name(autojump_clock, service, store, opening):
-    mount = QunfsOperations(service, store)
+async def test_an_open_follows_an_exchange_at_once(autojump_clock, service, store, opening):
+    mount, began = QunfsOperations(service, store), trio.current_time()
     await make_path(service, b"cur", b"entry")
+    new, _ = await make_path(service, b"new", b"entry")
     await walk(mount, b"cur", b"entry")
-    await QunfsOperations(service, store).rename(ROOT, b"cur", ROOT, b"old", 0, CONTEXT)
-    await fails_with(errno.ENOENT, walk(mount, b"cur"))
+    await service.rename(WHO, ROOT, b"cur", ROOT, b"new", RENAME_EXCHANGE)
+    assert await walk(mount, b"cur") == new
+    assert trio.current_time() == began
 
 
-async def test_an_expired_path_is_confirmed_by_its_first_lookup(autojump_clock, service, store, opening, monkeypatch):
-    mount, path = QunfsOperations(service, store), [b"a", b"b", b"c", b"d"]
-    await make_path(service, *path)
-    await walk(mount, *path)
-    await trio.sleep(2 * NAME_CACHE_TIMEOUT_S)
-    asked = record_lookups(service, monkeypatch)
-    await walk(mount, b"a")
-    assert sorted(asked) == path
-    await walk(mount, b"a", b"b", b"c")
-    assert sorted(asked) == path
+@pytest.mark.parametrize("kind", ["REMOVES", "RENAMES", "OPENS", "USES"])
+@pytest.mark.parametrize("was_directory", [False, True])
+async def test_a_removed_name_has_no_file_type(autojump_clock, service, store, monkeypatch, kind, was_directory):
+    """The kernel would fail some calls with EISDIR or ENOTDIR."""
+    call = NUMBERS[caller_syscalls.SyscallKind[kind]] + b" 0x0 0x0 0x0"
+    monkeypatch.setattr(caller_syscalls, "call_of", lambda *_: call)
+    mount = QunfsOperations(service, store)
+    if was_directory:
+        directory, _ = await make_path(service, b"x", b"entry")
+        await walk(mount, b"x", b"entry")
+        await service.rmdir(WHO, directory, b"entry")
+        await service.rmdir(WHO, ROOT, b"x")
+    else:
+        await service.create(WHO, ROOT, b"x", GUARDED)
+        await walk(mount, b"x")
+        await service.remove(WHO, ROOT, b"x")
+    await fails_with(errno.ENOENT, walk(mount, b"x"))
 
 
 async def test_a_hidden_caller_does_not_find_a_removed_directory(autojump_clock, service, store):
@@ -115,33 +118,6 @@ async def test_a_hidden_caller_does_not_find_a_removed_directory(autojump_clock,
     await service.rmdir(WHO, directory, b"entry")
     await service.rmdir(WHO, ROOT, b"d")
     await fails_with(errno.ENOENT, walk(mount, b"d"))
-
-
-async def test_a_hidden_caller_uses_the_cached_path_to_a_delegated_object(autojump_clock, service, store, monkeypatch):
-    mount, lease = QunfsOperations(service, store), b"lease"
-    above = [ROOT, 0, *await make_path(service, b"a", b"b")]
-    monkeypatch.setattr(mount._files.write_back, "lease", lambda: lease)
-    monkeypatch.setattr(mount._files.write_back, "lease_on", lambda obj: b"" if obj in above else lease)
-    await mount.mkdir(await walk(mount, b"a", b"b"), b"own", 0o755, CONTEXT)
-    asked = record_lookups(service, monkeypatch)
-    await walk(mount, b"a", b"b")
-    assert asked == []
-    lease = b""
-    await walk(mount, b"a", b"b")
-    assert asked == [b"a", b"b"]
-
-
-async def test_the_retry_after_estale_gets_the_new_directory(autojump_clock, service, store, opening):
-    mount = QunfsOperations(service, store)
-    outer, old, _ = await make_path(service, b"a", b"b", b"entry")
-    await walk(mount, b"a", b"b", b"entry")
-    for name in ((old, b"entry"), (outer, b"b"), (ROOT, b"a")):
-        await service.rmdir(WHO, *name)
-    _, new = await make_path(service, b"a", b"b")
-    await trio.sleep(NAME_CACHE_TIMEOUT_S / 10)
-    assert await walk(mount, b"a", b"b") == old
-    await fails_with(errno.ESTALE, walk(mount, b"a", b"b", b"f"))
-    assert await walk(mount, b"a", b"b") == new
 
 
 @pytest.mark.parametrize("confirmed", [False, True])
@@ -214,7 +190,7 @@ async def test_truncations_spare_a_file_renamed_since_their_lookups(autojump_clo
         nursery.start_soon(
             fails_with, errno.ESTALE, mount.lookup(ROOT, b"backup", SimpleNamespace(uid=0, gid=0, umask=0, pid=0))
         )
-        await trio.sleep(NAME_CACHE_TIMEOUT_S)
+        await trio.sleep(0.05)
         await walk(mount, b"backup")
         for caller in callers:
             await fails_with(errno.ESTALE, truncate(caller))

@@ -238,7 +238,7 @@ def test_a_removed_name_can_be_claimed(two, old, new):
 
 
 def test_a_directory_keeps_its_place_while_this_mount_renames_it(two):
-    """Its name expires during the rename's wait.  A failed LOOKUP would then detach what is mounted below."""
+    """A LOOKUP that fails during the rename would detach what is mounted below."""
     here, _ = two
     (here / "old").mkdir()
     done, seen = threading.Event(), set()

@@ -6,6 +6,7 @@ import os
 import random
 import stat
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pyfuse3
 import pytest
@@ -13,7 +14,7 @@ import trio
 
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.client.vfs.open_file import SUPERUSER
-from qunfs.fuse_client import caller_syscalls, operations, prefetch
+from qunfs.fuse_client import caller_syscalls, name_lookup, operations, prefetch
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
@@ -190,7 +191,8 @@ async def test_a_long_listing_brings_attributes_only_if_they_are_used(site, auto
     assert all(stat.S_ISREG(entry.st_mode) for entry in shown.values())
 
 
-async def test_removing_what_was_listed_without_attributes_needs_no_query_for_each(site, autojump_clock):
+async def test_removing_what_was_listed_without_attributes_needs_no_query_for_each(site, autojump_clock, monkeypatch):
+    monkeypatch.setattr(name_lookup, "path_of_call", AsyncMock(return_value=b"name"))
     await site.fill(3000)
     names = list(await site.list(site.top))
     site.call, before = NUMBERS[caller_syscalls.SyscallKind.REMOVES], site.core.round_trips

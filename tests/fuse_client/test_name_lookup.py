@@ -1,4 +1,4 @@
-"""When an open may reuse the attributes that its lookup has found, without a kernel and on a simulated clock."""
+"""When a lookup or an open may reuse attributes, without a kernel and on a simulated clock."""
 
 import os
 import random
@@ -10,14 +10,17 @@ import trio
 
 from qunfs.client.vfs.content_store import ContentStore
 from qunfs.fuse_client import caller_syscalls
+from qunfs.fuse_client.name_lookup import _SAME_CALL_S
 from qunfs.fuse_client.operations import QunfsOperations
-from qunfs.nfs.name_cache_waits import NAME_CACHE_TIMEOUT_S
 from qunfs.nfs.service import MetadataService
+from qunfs.nfs.types import sattr3
 from qunfs.objects.ids import ROOT
+from qunfs.protocol.model.operation import Credentials
 from tests.fuse_client.cold_mount import OPEN
 from tests.support.served_namespace import SERVERS, new_core
 
 THREAD = 1 << 30
+ROOT_USER = Credentials(0, 0)
 CALL = OPEN + b" 0x0 0x0 0x0"
 OTHER_CALL = OPEN + b" 0x0 0x1000 0x0"
 
@@ -35,8 +38,8 @@ def store(tmp_path):
 @pytest.mark.parametrize(
     ("name", "thread", "call", "after_s", "believed"),
     [
-        (b"f", THREAD, CALL, NAME_CACHE_TIMEOUT_S / 2, True),
-        (b"f", THREAD, CALL, NAME_CACHE_TIMEOUT_S, False),
+        (b"f", THREAD, CALL, _SAME_CALL_S / 2, True),
+        (b"f", THREAD, CALL, _SAME_CALL_S, False),
         (b"f", THREAD + 1, CALL, 0, False),
         (b"f", THREAD, OTHER_CALL, 0, False),
         (b"g", THREAD, CALL, 0, False),
@@ -48,7 +51,7 @@ async def test_only_the_same_call_at_once_on_the_same_file(
 ):
     service = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
     # The attributes outlast the lookup's record, so that only the record decides.
-    mount = QunfsOperations(service, store, attr_timeout=10 * NAME_CACHE_TIMEOUT_S)
+    mount = QunfsOperations(service, store, attr_timeout=10 * _SAME_CALL_S)
     inodes = {}
     for each in (b"f", b"g"):
         opened, entry = await mount.create(ROOT, each, 0o644, os.O_WRONLY, context(THREAD))
@@ -68,3 +71,31 @@ async def test_only_the_same_call_at_once_on_the_same_file(
     opened = await mount.open(inodes[name], os.O_RDONLY, context(thread))
     assert fetched == ([] if believed else [inodes[name]])
     await mount.release(opened.fh)
+
+
+async def modes_seen(store, monkeypatch, old, new, pauses_s):
+    """Return the modes that a user's opens find for a directory in a leased root, after another client's chmod."""
+    service = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
+    mount = QunfsOperations(service, store)
+    user = SimpleNamespace(uid=1000, gid=1000, umask=0, pid=THREAD)
+    made = await service.mkdir(ROOT_USER, ROOT, b"d", sattr3(mode=old))
+    root = SimpleNamespace(attributes=made.dir_wcc.after, find={b"d": made.obj}.get)
+    monkeypatch.setattr(mount._files, "leased", lambda obj, _: {ROOT: root}.get(obj))
+    monkeypatch.setattr(mount._files, "count_lease_hit", lambda: None)
+    monkeypatch.setattr(caller_syscalls, "call_of", lambda *_: CALL)
+    await mount.lookup(ROOT, b"d", user)
+    await service.setattr(ROOT_USER, made.obj, sattr3(mode=new))
+    modes = []
+    for pause_s in pauses_s:
+        await trio.sleep(pause_s)
+        modes.append((await mount.lookup(ROOT, b"d", user)).st_mode & 0o777)
+    return modes
+
+
+async def test_a_chmod_below_a_leased_directory_is_noticed_within_50_ms(autojump_clock, store, monkeypatch):
+    assert await modes_seen(store, monkeypatch, 0o777, 0o700, [0.02, 0.02, 0.011]) == [0o777, 0o777, 0o700]
+
+
+@pytest.mark.parametrize("old", [0o776, 0o775, 0o773])
+async def test_a_cached_mode_below_a_leased_directory_refuses_nothing(autojump_clock, store, monkeypatch, old):
+    assert await modes_seen(store, monkeypatch, old, 0o777, [0]) == [0o777]

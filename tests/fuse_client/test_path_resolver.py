@@ -28,12 +28,12 @@ def test_a_path_is_read_from_memory_also_across_pages(before_page_end):
     memory = mmap.mmap(-1, 2 * mmap.PAGESIZE)
     memory[start : start + len(path)] = path
     address = ctypes.addressof(ctypes.c_char.from_buffer(memory)) + start
-    assert trio.run(caller_memory.path_of_open, threading.get_native_id(), open_call(address)) == path
+    assert trio.run(caller_memory.path_of_call, threading.get_native_id(), open_call(address)) == path
 
 
 @pytest.mark.parametrize("address", [0, (1 << 64) - 8])
 def test_a_bad_address_gives_no_path(address):
-    assert trio.run(caller_memory.path_of_open, threading.get_native_id(), open_call(address)) == b""
+    assert trio.run(caller_memory.path_of_call, threading.get_native_id(), open_call(address)) == b""
 
 
 def test_a_read_that_blocks_leaves_the_mount_running(monkeypatch):
@@ -48,7 +48,7 @@ def test_a_read_that_blocks_leaves_the_mount_running(monkeypatch):
     async def main():
         async with trio.open_nursery() as nursery:
             nursery.start_soon(supply)
-            assert await caller_memory.path_of_open(1, open_call(4096)) == b"path"
+            assert await caller_memory.path_of_call(1, open_call(4096)) == b"path"
 
     trio.run(main)
 
@@ -72,6 +72,18 @@ def test_the_components_of_an_open_are_asked_for_together(mounter, namespace):
         finally:
             namespace.go_on()
         assert reading.result(PATIENCE_S) == "text"
+
+
+@needs_calls
+def test_so_are_the_directories_of_a_creation_or_removal(mounter, namespace):
+    """One by one, each would take a dir.lookup."""
+    mount = mounter(namespace, "m", "attr_timeout=1000")
+    path = mount.path / "a" / "b" / "c" / "d" / "x"
+    path.parent.mkdir(parents=True)
+    for call in (os.mkdir, os.rmdir, lambda new: new.touch(exist_ok=False), os.unlink):
+        before = namespace.calls().get("dir.find", 0)
+        call(path)
+        assert namespace.calls()["dir.find"] - before == 3
 
 
 @needs_calls

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import shutil
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -185,6 +186,46 @@ def test_a_name_that_is_gone_can_be_taken(two, how):
     CREATIONS[how](here / "lock")
     with refused(errno.EEXIST):
         CREATIONS[how](there / "lock")
+
+
+def _remove_at(path, remove, suffix=""):
+    with held(path.parent) as directory:
+        remove(path.name + suffix, dir_fd=directory)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        os.unlink,
+        os.rmdir,
+        lambda path: os.unlink(f"{path}/"),
+        lambda path: os.unlink(path / path.name),
+        lambda path: _remove_at(path, os.unlink),
+        lambda path: _remove_at(path, os.unlink, "/"),
+        lambda path: _remove_at(path, os.rmdir),
+        lambda path: os.rename(path, path),
+    ],
+)
+@pytest.mark.parametrize("is_directory", [False, True])
+def test_a_removed_name_gives_only_enoent(two, call, is_directory):
+    here, there = two
+    if is_directory:
+        (here / "x/entry").mkdir(parents=True)
+        shutil.rmtree(there / "x")
+    else:
+        (here / "x").touch()
+        (there / "x").unlink()
+    with refused(errno.ENOENT):
+        call(here / "x")
+
+
+def test_an_unlink_finds_that_a_file_has_become_a_directory(two):
+    here, there = two
+    (here / "x").touch()
+    (there / "x").unlink()
+    (there / "x").mkdir()
+    with refused(errno.EISDIR):
+        (here / "x").unlink()
 
 
 def test_exchanged_directories(two):

@@ -112,13 +112,13 @@ def blocks():
 
 @pytest.fixture
 async def pair(request, tmp_path, monkeypatch, nursery, blocks, autojump_clock):
-    async def path_of_open(*_):
+    async def path_of_call(*_):
         return reader.path
 
     monkeypatch.setattr(pyfuse3, "readdir_reply", lambda *_: True)
     monkeypatch.setattr(pyfuse3, "invalidate_inode", lambda *_, **__: None)
     monkeypatch.setattr(caller_syscalls, "call_of", lambda *_: OPEN + b" 0x0 0x0 %#x" % reader.flags)
-    monkeypatch.setattr(path_resolver, "path_of_open", path_of_open)
+    monkeypatch.setattr(path_resolver, "path_of_call", path_of_call)
     replicas = Replicas(genesis_rows(1000, 1000, 0o777, WALL_ORIGIN_NS))
     with closing(ContentStore(tmp_path / "w")) as there, closing(ContentStore(tmp_path / "r")) as here:
         one, other = (RunningBlockAccess(EncryptedStore(blocks, SEAL), lambda: None, nursery) for _ in range(2))
@@ -191,6 +191,13 @@ async def test_an_open_for_writing_asks_for_directories_name_and_file(pair, path
     await warm(pair, path)
     reader.flags = os.O_RDWR
     assert await reader.round_trips(reader.read(path)) == 3
+
+
+async def test_an_exclusive_open_asks_for_all_its_directories_at_once(pair):
+    reader, _ = pair
+    await warm(pair)
+    reader.flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
+    assert await reader.round_trips(reader.look_up(b"a/b/c/d/new", count=4)) == 1
 
 
 @nocto

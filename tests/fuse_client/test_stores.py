@@ -7,7 +7,6 @@ from contextlib import suppress
 
 import pytest
 
-from qunfs.nfs.name_cache_waits import NAME_CACHE_TIMEOUT_S
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
 from qunfs.protocol.model.operation import Credentials
@@ -199,15 +198,13 @@ def contents_of(mount, name):
 
 
 @pytest.mark.parametrize("ask", [lambda path: path.stat(), lambda path: path.open(), lambda path: os.truncate(path, 0)])
-@pytest.mark.parametrize("pause_s", [0, 4 * NAME_CACHE_TIMEOUT_S])
-def test_contents_go_when_the_file_turns_out_to_be_no_more(believing, ask, pause_s):
+def test_contents_go_when_the_file_turns_out_to_be_no_more(believing, ask):
     a, b = believing
     (a.path / "f").write_bytes(b"of a")
     (a.path / "kept").write_bytes(b"of a")
     here = contents_of(a, (a.path / "f").stat().st_ino)
     assert here.read_bytes() == b"of a"
     os.unlink(b / "f")
-    time.sleep(pause_s)  # After that the kernel has let go of the name, and asks for that instead of the file.
     with pytest.raises(OSError, match=r"Stale|No such file"):
         ask(a.path / "f")
     assert not here.exists()

@@ -36,7 +36,7 @@ def test_yama_is_assumed_where_the_settings_are_hidden(settings, monkeypatch):
     monkeypatch.setattr(caller_memory, "read_string", lambda *_: b"path")
     monkeypatch.setattr(caller_memory, "path_address", lambda _: 4096)
     assert not proc_files.may_trace()
-    assert trio.run(caller_memory.path_of_open, 1, b"") == b""
+    assert trio.run(caller_memory.path_of_call, 1, b"") == b""
     settings.mkdir()
     assert proc_files.may_trace()
 

@@ -1,4 +1,4 @@
-"""The procedures themselves outlast what mounts believe of names, whoever calls them.  The clock is simulated."""
+"""The procedures themselves outlast what mounts of protocol 17 believe of names.  The clock is simulated."""
 
 import random
 
@@ -28,6 +28,12 @@ STEPS = {
 }
 
 
+def new_service(*, has_old_mounts):
+    core = new_core()
+    core.has_old_mounts = lambda: has_old_mounts
+    return MetadataService(core, SERVERS, random.Random(1).getrandbits)
+
+
 async def link(service, name, to):
     return await service.link(WHO, (await service.lookup(WHO, ROOT, name)).object, ROOT, to)
 
@@ -49,17 +55,19 @@ async def link(service, name, to):
         ("symlink a; remove a; mkdir a", 0),
     ],
 )
-async def test_only_a_moved_directory_or_another_type_waits(autojump_clock, steps, waits):
-    service, began = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits), trio.current_time()
+@pytest.mark.parametrize("has_old_mounts", [True, False])
+async def test_only_a_moved_directory_or_another_type_waits(autojump_clock, steps, waits, has_old_mounts):
+    service = new_service(has_old_mounts=has_old_mounts)
+    began = trio.current_time()
     for step, *names in map(str.split, steps.split(";")):
         result = await {**STEPS, "link": link}[step](service, *map(str.encode, names))
         assert result.status is nfsstat3.NFS3_OK
-    assert trio.current_time() - began == pytest.approx(waits * WAIT_S)
+    assert trio.current_time() - began == pytest.approx(waits * WAIT_S if has_old_mounts else 0)
 
 
 def test_a_service_that_outlives_its_trio_run_waits_no_longer():
     """Each run of trio has a clock of its own, which may be days behind the last one."""
-    service = MetadataService(new_core(), SERVERS, random.Random(1).getrandbits)
+    service = new_service(has_old_mounts=True)
 
     async def replace_file():
         await trio.sleep(86_400)

@@ -1,5 +1,6 @@
 """The Query/Update client over the network, for programs that run trio."""
 
+import math
 import os
 import random
 import time
@@ -44,6 +45,10 @@ _FILE_BYTES: Final = 500
 """Approximate allowance that a file with a short name takes."""
 _FILES_KEPT_S: Final = 1.0
 _FILES_RETRY_S: Final = 10.0
+_UNTIMED_NAMES: Final = 18
+"""The first protocol in which no mount trusts a name for a fixed time."""
+_LOCK_OUT_S: Final = 1.0
+"""Time for which a mount that the servers have locked out may still trust a name.  It exceeds a read lease's term."""
 
 
 def use_time_of_replicas(now_ns: int) -> None:
@@ -82,6 +87,7 @@ class QuClient(ClientNetworkDriver[Client]):
         self._to_ask, self._must_ask = set[int](), trio.Event()
         self.protocol = OLDEST
         """The protocol in which this client sends its operations."""
+        self._old_mounts_until = -math.inf
         self._use_limits()
         client.report_overtaking_to(self._log_overtaking)
 
@@ -106,6 +112,10 @@ class QuClient(ClientNetworkDriver[Client]):
     def index(self) -> int:
         """The client's number in the cluster."""
         return self._principal.index
+
+    def has_old_mounts(self) -> bool:
+        """Return whether mounts of protocol 17 may still trust names that they have cached."""
+        return self.protocol < _UNTIMED_NAMES or time.monotonic() < self._old_mounts_until
 
     def server_count(self) -> int:
         """Return the current number of servers in the cluster."""
@@ -353,6 +363,8 @@ class QuClient(ClientNetworkDriver[Client]):
     def on_connected(self, connection: Connection) -> None:
         """Handle a new connection to a server, and record the protocol that it announces."""
         self._greeted[connection.peer.index] = connection.protocol
+        if connection.protocol < _UNTIMED_NAMES:
+            self._old_mounts_until = math.inf
         self._use_limits()
         super().on_connected(connection)
 
@@ -364,6 +376,8 @@ class QuClient(ClientNetworkDriver[Client]):
         ):
             protocol -= 1
         self.protocol = protocol
+        if protocol >= _UNTIMED_NAMES:
+            self._old_mounts_until = min(self._old_mounts_until, time.monotonic() + _LOCK_OUT_S)
         self._client.use_limits(limits if protocol == limits.protocol else replace(limits, protocol=protocol))
 
     def _why_waiting(self, now: float, /) -> str:

@@ -107,14 +107,10 @@ class Inode:
     """Access time of the last read on this client that the relatime rule recorded."""
     names: tuple[Dentry, ...] = ()
     """Names for this object that the kernel has cached or had recently, newest last."""
-    filled: float = -math.inf
-    """For a directory, the time at which it was last seen to be non-empty."""
     parent: int = 0
     """The parent under which the kernel is known to have a directory, or 0."""
     moving_to: Dentry | None = None
     """A directory's new name under another parent, as given to the kernel, which may have failed to move it there."""
-    below: Dentry | None = None
-    """For a directory, the last entry looked up or created in it that is a subdirectory or delegated to this mount."""
     root: tuple[int, Credentials, bytes] | None = None
     """Cached root hash of replicated contents, as (ctime it is valid for, user who fetched it, root)."""
     size: KernelFileState | None = None

@@ -1,8 +1,7 @@
 """Create, link, remove and rename, with the commits and cache updates that they need, for FUSE and NFS alike.
 
 Before a file gets a new name, its writes are committed.  After an update, the cached names and attributes are adjusted,
-and a file that has lost its last name has its contents deleted.  The delays that let other mounts' name caches expire
-are one layer down, in ``qunfs.nfs.name_cache_waits``, so they also apply to programs that use no file layer.
+and a file that has lost its last name has its contents deleted.
 """
 
 from collections.abc import Awaitable, Callable, Iterator

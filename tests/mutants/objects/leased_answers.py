@@ -1,10 +1,14 @@
 """Lookups that conclude too much from answers under a read lease."""
 
 from qunfs.client.vfs import leased_answers
+from qunfs.fuse_client import name_lookup
+from qunfs.nfs.types import fattr3
 from tests.mutants.mutant import mutant
 from tests.mutants.patching import returns, wrap
 
 WHERE = "docs/internals/file-layer.md, reading"
+NAMES = "docs/internals/file-layer.md, names that the kernel has cached"
+LOOKUPS = "tests/fuse_client/test_name_lookup.py::test_"
 TESTS = "tests/client/vfs/test_leased_answers.py::test_"
 
 
@@ -24,3 +28,27 @@ def leased_listings_need_no_search_permission() -> None:
 def leased_names_serve_every_user() -> None:
     """A user finds names in another's private directory."""
     wrap(leased_answers.view_of, lambda real, obj, cached, _: real(obj, cached, next(iter(cached.answers))[2]))
+
+
+@mutant(
+    "a leased name needs a recent mode", NAMES, f"{LOOKUPS}a_chmod_below_a_leased_directory_is_noticed_within_50_ms"
+)
+def leased_names_take_any_cached_mode() -> None:
+    """After another mount has closed a directory, its delegated files can be opened for a second."""
+    name_lookup._MODE_AGE_S = 1.0
+
+
+@mutant("a cached mode refuses nothing", NAMES, f"{LOOKUPS}a_cached_mode_below_a_leased_directory_refuses_nothing")
+def leased_names_take_modes_that_refuse() -> None:
+    """An open fails with EACCES after another mount has granted the right."""
+    returns(fattr3.granted_to, 0o7, inside=name_lookup.NameLookup._leased_child)
+
+
+@mutant(
+    "an unlink takes only its last name from the cache",
+    NAMES,
+    "tests/fuse_client/test_dentry_cache.py::test_a_removed_name_has_no_file_type",
+)
+def unlinks_take_any_name_from_the_cache() -> None:
+    """Removing ``x/f`` fails with ENOTDIR because ``x`` used to be a file."""
+    returns(name_lookup.is_of_last_name, True)

@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
@@ -18,7 +19,6 @@ import trio
 from qunfs import cluster
 from qunfs.cluster.config_updates import add_client
 from qunfs.host import mounts
-from qunfs.nfs.name_cache_waits import NAME_CACHE_TIMEOUT_S
 from qunfs.protocol.replica.read_leases import QUIET_S
 from tests.support.acls import ACCESS, encode
 from tests.support.clusters import started
@@ -26,6 +26,7 @@ from tests.support.fuse_mounts import REPOSITORY, is_mounted
 from tests.support.nfs_caller import Caller, ok
 from tests.support.nfs_cluster import Server
 from tests.support.nfs_tcp import Link
+from tests.support.paths import RENAME_EXCHANGE, rename2
 from tests.support.programs import PATIENCE_S, eventually, skip_without_fuse, stopped
 from tests.support.syscalls import as_user, refused
 from tests.system.checker import slow_link
@@ -63,6 +64,12 @@ class Site:
             finally:
                 process.terminate()
 
+    @contextmanager
+    def slow_mount(self):
+        with ExitStack() as stack:
+            link = slow_link.SlowLink([one for server in self.cluster.servers for one in server.addresses], stack)
+            yield stack.enter_context(self.mount(program=(slow_link.__name__, json.dumps(link.ports), "qunfs")))
+
     def counter(self, pid, name):
         return sum(record.statistics.get(name, 0) for record in mounts.records(self.cluster) if record.pid == pid)
 
@@ -84,7 +91,7 @@ def site():
     skip_without_fuse()
     with tempfile.TemporaryDirectory() as base:
         Path(base).chmod(0o755)
-        cluster.create(Path(base, "c"), b=1, clients=12, contents="replicated")
+        cluster.create(Path(base, "c"), b=1, clients=15, contents="replicated")
         made = add_client(Path(base, "c"), "limited", uids=(0, 1999))
         with started(made, range(made.n)):
             yield Site(made)
@@ -130,9 +137,7 @@ def test_a_reader_sees_each_change_at_once(site, writer, options):
 
 
 def test_so_does_one_on_a_slow_link(site, writer):
-    with ExitStack() as stack:
-        link = slow_link.SlowLink([one for server in site.cluster.servers for one in server.addresses], stack)
-        check_changes(site, writer, site.mount(program=(slow_link.__name__, json.dumps(link.ports), "qunfs")), CHANGES)
+    check_changes(site, writer, site.slow_mount(), CHANGES)
 
 
 def test_a_reader_sees_its_own_changes(site, writer):
@@ -214,7 +219,57 @@ def test_a_leased_parent_does_not_keep_a_directory_s_old_mode(site, writer):
     with site.mount("allow_other") as (reader, pid):
         site.until_leased(pid, lambda: view(reader / name))
         (writer / name / "a").chmod(0o755)
-        time.sleep(2 * NAME_CACHE_TIMEOUT_S)
         assert (
             subprocess.check_output(["cat", reader / name / "other", reader / name / "a/f"], user=1001) == b"otherold"
         )
+
+
+@pytest.mark.full
+def test_no_open_that_begins_after_an_exchange_gets_the_old_file(site, writer):
+    """The reader's replies are delayed, and it is paused during some exchanges, with opens in progress."""
+    name = filled(writer)
+    top = writer / name
+    (top / "b").mkdir()
+    (top / "b/f").write_text("new")
+    done = threading.Event()
+
+    def keep_reading():
+        while not done.is_set():
+            assert read() in ("old", "new")
+
+    with site.slow_mount() as (reader, pid), ThreadPoolExecutor(4) as pool:
+        read = (reader / name / "a/f").read_text
+        site.until_leased(pid, read)
+        readers = [pool.submit(keep_reading) for _ in range(2)]
+        try:
+            for number, expected in enumerate(["new", "old"] * 6):
+                paused = [pid] if number % 3 == 0 else []
+                with stopped(*paused):
+                    rename2(top / "a", top / "b", RENAME_EXCHANGE)
+                    later = [pool.submit(read) for _ in range(2)]
+                assert [each.result(PATIENCE_S) for each in later] == [expected] * 2
+        finally:
+            done.set()
+        for each in readers:
+            each.result(PATIENCE_S)
+
+
+def test_a_chmod_soon_closes_the_way_to_a_delegated_file(site, writer):
+    """The kernel caches the file's name and the mount has its copy, so only the directory's mode refuses the open."""
+    name, other = filled(writer), filled(writer)
+    (writer / name / "a").chmod(0o777)
+    with site.mount("allow_other") as (reader, pid):
+        own = reader / name / "a/own"
+
+        def is_refused():
+            with refused(errno.EACCES):
+                os.open(own, os.O_RDONLY)
+
+        site.until_leased(pid, lambda: view(reader / name))
+        for number in range(32):  # These earn the mount a delegation lease.
+            (reader / other / str(number)).mkdir()
+        own.touch()
+        as_user(1000, own.read_text)
+        (writer / name / "a").chmod(0o700)
+        time.sleep(0.05)
+        as_user(1000, is_refused)
