@@ -46,20 +46,26 @@ def test_a_copy_does_not_keep_the_acls_that_it_inherited(m, tmp_path):
 @needs_calls
 @needs_stacks
 @pytest.mark.parametrize("user", [0, USER])
-def test_files_without_acls_cost_no_more_round_trips(frozen, namespace, tmp_path, user):
+@pytest.mark.parametrize("nocto", [False, True])
+def test_files_without_acls_cost_no_more_round_trips(mounter, namespace, tmp_path, user, nocto):
+    """This namespace grants no leases, so only ``nocto`` spares the lookups of the directories in a file's path."""
+    mounter(namespace, "m", *FROZEN, f"revalidate={int(not nocto)}")
+
     def cost(command, who=user):
         before = Counter(namespace.calls())
         shell(command, tmp_path, who)
         return Counter(namespace.calls()) - before
 
-    shell(f"mkdir -p t/d m/x; for n in $(seq 20); do echo $n >t/d/$n; done; chown -R {user}:{user} t m", tmp_path)
+    shell(f"mkdir -p t/d m/x m/y; for n in $(seq 20); do echo $n >t/d/$n; done; chown -R {user}:{user} t m", tmp_path)
     copying = cost("cp -a t m")
     assert copying.pop("attr.setxattr") <= 2  # One for each directory, in place of a chmod.
     assert copying.pop("attr.setattr") <= 2 * 22  # Times and mode.
-    for calls in (copying, cost("tar c t | tar xC m/x")):
+    unpacking = cost("tar c t | tar xC m/x")
+    without_paths = cost("tar cC t/d . | tar xC m/y")
+    for calls in (copying, unpacking, without_paths):
         assert not [method for method in calls if "xattr" in method]
-        for_paths = 2 * 20  # This mount has no leases, so it looks up each file's directory, with its attributes.
-        assert calls["dir.lookup"] + calls["attr.getattr"] - for_paths < 20
+    for calls in (copying, unpacking, without_paths) if nocto else (without_paths,):
+        assert calls["dir.lookup"] + calls["attr.getattr"] < 20
     for who in (user, NAMED):
         for command, plain in (("ls -lR m/t", "find m/t -ls"), ("grep -r 1 m/t", "grep -r 1 m/t")):
             cost(plain)
