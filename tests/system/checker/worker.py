@@ -53,8 +53,6 @@ FILE, DIRECTORY = "file", "directory"
 QUIET = "far/quiet"
 """The directory of the shape.  In or just below a busy one, a stale name would be refreshed before its use."""
 AT_FDCWD, RENAME_EXCHANGE = -100, 2
-BELIEF_S = 0.055
-"""For so long after a late change has arrived, other mounts may go by a directory's old name or a name's old type."""
 FOLLOW_S = 0.7
 NATIVE = Native()
 DEAD = ("ENOTCONN", "ECONNABORTED")
@@ -228,7 +226,6 @@ class Worker:
         exchange(spare, f"{QUIET}/{name}")
         if self._syncs:
             sync_names()
-            time.sleep(BELIEF_S)
         self._swapped.write_text(self._name)
 
     def _follow_a_swap(self, path):
