@@ -335,7 +335,8 @@ class NameLookup:
                 return None
             raise StatusError(nfsstat3.NFS3ERR_NOENT)
         held = self._inodes.newest(known.object)
-        # Before an unlink, the kernel checks only these things.  The replicas then remove whatever has the name.
+        # The kernel refuses an unlink only for the type, the sticky bit or the directory's mode.  Otherwise the
+        # replicas remove whatever has the name.
         is_unlink = purpose is SyscallKind.REMOVES and not is_directory(known.object) and not known.sticky
         may_be_stale = purpose is SyscallKind.LOOKS or (is_unlink and self._may_change(parent, who))
         if held is None or (self._revalidate and not may_be_stale):

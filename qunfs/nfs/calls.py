@@ -246,7 +246,7 @@ class Procedures:
         return parse_answer(first.value) if first.value else refusal
 
     async def _named(self, directory: int, name: bytes, obj: int, reply: Reply) -> None:
-        """After giving an object a name, wait until no mount has that name cached with another file type."""
+        """After giving an object a name, wait until no mount of protocol 17 has it cached with another file type."""
         if not self._is_queued(obj):
             await self._name_cache_waits.wait_out_cached_type(directory, name, reply.attributes(obj))
 
