@@ -8,6 +8,7 @@ Acknowledgements come from the peer's kernel, so a process that is slow or brief
 """
 
 import contextlib
+import ipaddress
 import socket
 import struct
 from typing import Final, NamedTuple
@@ -79,11 +80,15 @@ def limit_rate(sock: socket.socket, bytes_per_s: float) -> None:
 
 
 def is_within_machine(sock: socket.socket) -> bool:
-    """Return whether both ends of a TCP connection have the same address."""
+    """Return whether a connection goes to a Unix socket, a loopback address, or the address that it comes from."""
+    if sock.family == socket.AF_UNIX:
+        return True
     try:
-        return bool(sock.getpeername()[0] == sock.getsockname()[0])
+        peer: str = sock.getpeername()[0]
+        own: str = sock.getsockname()[0]
     except OSError:
         return False
+    return peer == own or ipaddress.ip_address(peer).is_loopback
 
 
 def is_cut(sock: socket.socket) -> bool:

@@ -59,7 +59,7 @@ Genesis = Mapping[int, Mapping[bytes, bytes]]
 CACHED_VERSIONS: Final = 150_000
 """Maximum number of version tree nodes in the cache, over all objects.  They take about 50 MB."""
 CACHED_OBJECTS: Final = 20_000
-"""Maximum number of cached objects.  They take about 40 MB, not counting their versions."""
+"""Maximum number of cached objects.  They take about 40 MB, and up to 1 KB each for their saved rows."""
 PROBATION_OBJECTS: Final = 64
 """Number of objects that stay cached after their first load.  The oldest is evicted unless it is dirty.
 
