@@ -202,9 +202,11 @@ def test_a_failed_swap_leaves_only_a_draft_which_nobody_may_add_to(small: Snapsh
 
 
 @pytest.mark.long(cases=["every-update"])
-@pytest.mark.parametrize("step", [(MetadataService, "rename"), (QuClient, "update")], ids=["renames", "every-update"])
+@pytest.mark.parametrize(
+    "steps", [[(MetadataService, "rename"), (chains, "_send")], [(QuClient, "update")]], ids=["renames", "every-update"]
+)
 def test_an_interrupted_restore_loses_nothing_and_can_be_repeated(
-    small: SnapshotCluster, monkeypatch, step: tuple
+    small: SnapshotCluster, monkeypatch, steps: list
 ) -> None:
     async def fill(user: User, name: bytes) -> None:
         await remove_all(user)
@@ -213,11 +215,14 @@ def test_an_interrupted_restore_loses_nothing_and_can_be_repeated(
         await add_link(user, name, b"link")
         await user.service.rename(SUPERUSER, ROOT, name, top, name)
 
-    async def until_killed(*arguments, real=getattr(*step)):  # noqa: B008
-        nonlocal left
-        if (left := left - 1) < 0:
-            raise OSError(5, "killed")
-        return await real(*arguments)
+    def killable(real):
+        async def until_killed(*arguments):
+            nonlocal left
+            if (left := left - 1) < 0:
+                raise OSError(5, "killed")
+            return await real(*arguments)
+
+        return until_killed
 
     small.do(fill, b"old")
     before, _ = small.live(), small.take()
@@ -226,7 +231,8 @@ def test_an_interrupted_restore_loses_nothing_and_can_be_repeated(
             small.do(fill, b"new")
             newer, left = below(small.live(), "/d"), allowed
             with monkeypatch.context() as patch:
-                patch.setattr(*step, until_killed)
+                for step in steps:
+                    patch.setattr(*step, killable(getattr(*step)))
                 try:
                     exact(small, path)
                 except AssertionError:
