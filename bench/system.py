@@ -14,7 +14,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final, NoReturn
@@ -77,6 +77,8 @@ class GuestAccess:
 
     client: str
     subdir: str
+    problems: list[dict[str, Any]] = field(default_factory=list)
+    """The servers' problems, as in ``status --json``.  All records share this list, which grows after their runs."""
 
 
 @dataclass(frozen=True, slots=True)

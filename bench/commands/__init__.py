@@ -6,6 +6,7 @@ in a ``BenchmarkProgress``, results in a ``ResultWriter``), :mod:`levels` (fault
 :mod:`target_options` (the clusters and other file systems to compare).
 """
 
+from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 import typer
@@ -69,24 +70,24 @@ def top() -> None:
     """
 
 
-for command in (
-    compare.compare,
-    postmark.postmark,
-    work.work,
-    report.report,
-    attack.attack,
-    counter.counter,
-    contention.contention,
-    contents.contents,
-    creates.creates,
-    nfs.nfs,
-    nfs_server.nfs_server,
-    registers.registers,
-    resize.resize,
-    room.room,
-    scale.scale,
-    snapshot.snapshot,
-    soak.soak,
-    sync.sync,
-):
-    app.command(no_args_is_help=False, cls=_Benchmark)(command)
+_SECTIONS: Final[Mapping[str, Sequence[Callable[..., None]]]] = {
+    "Measure your job": (compare.compare, postmark.postmark, report.report),
+    "Repeat the Q/U paper's experiments": (counter.counter, contention.contention, nfs.nfs),
+    "Measure parts of qunfs": (
+        work.work,
+        attack.attack,
+        contents.contents,
+        creates.creates,
+        nfs_server.nfs_server,
+        registers.registers,
+        resize.resize,
+        room.room,
+        scale.scale,
+        snapshot.snapshot,
+        soak.soak,
+        sync.sync,
+    ),
+}
+for heading, commands in _SECTIONS.items():
+    for command in commands:
+        app.command(no_args_is_help=False, cls=_Benchmark, rich_help_panel=heading)(command)

@@ -221,8 +221,8 @@ def compare(
         if predict:
             began = time.monotonic()
             _predict(levels["results"], running, names, plan, job if run else None, view)
-            save(levels, out / "levels.json")
             until += time.monotonic() - began
+        save(levels, out / "levels.json")
         others = (
             [] if unlike_the_paper else _paper_benchmarks(faults, quick, until, why_not, durability, place, out, view)
         )

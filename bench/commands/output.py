@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from qunfs.base.formatting import plain
-from qunfs.cli.output import ProgressLine, console, say
+from qunfs.cli import text_layout
+from qunfs.cli.output import ProgressLine, say
 from qunfs.protocol.model.errors import LocalError
 
 Figures = Mapping[str, Any]
@@ -96,8 +97,7 @@ class ResultWriter:
     def _write(self, made: Figures, columns: Sequence[Column], rows: Sequence[Figures]) -> None:
         if self.wants_table:
             print_table([name for name, _ in columns], [[cell(row) for _, cell in columns] for row in rows])
-            for line in remarks(made["results"], columns):
-                console().print(line)
+            tell(*remarks(made["results"], columns))
         self.only_json(made)
 
 
@@ -145,24 +145,31 @@ def make_directory(directory: Path) -> None:
 # Tables
 
 
+def tell(*lines: str) -> None:
+    """Print the text around a table, no wider than that."""
+    for line in lines:
+        print(*text_layout.wrapped(line), sep="\n")
+
+
 def print_table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
-    """Print a table without its empty columns, and without splitting a word or a number.
+    """Print a table without its empty columns, and without splitting a number or an ordinary word.
 
     The columns that do not fit follow in further tables, after the leading ones that tell the rows apart.
     """
     columns = [[*map(plain, cells)] for cells in zip(head, *rows, strict=True) if set(cells[1:]) - {"", "-"}]
     widths = [max(map(len, [*name.split(), *cells])) for name, *cells in columns]
-    every, available, gap = range(len(columns)), console().width, _GAP
+    every, available, gap = range(len(columns)), text_layout.width(), _GAP
 
     def excess(shown: Sequence[int]) -> int:
         return sum(widths[at] + len(gap) for at in shown) - len(gap) - available
 
     for at in sorted(every, key=lambda at: -widths[at]):  # Wrap long texts first.
-        longest_word = max(map(len, " ".join(columns[at]).split()))
-        widths[at] = min(widths[at], max(widths[at] - excess(every), available // 3, longest_word))
+        widths[at] = min(widths[at], max(widths[at] - excess(every), available // 3))
     if 0 < excess(every) < len(columns):  # Narrow gaps read better than a second table.
         gap = " "
     count = next((count for count in every if len({*zip(*columns[:count], strict=True)}) > len(rows)), 1)
+    while count > 1 and any(excess([*range(count), at]) > 0 for at in every[count:]):
+        count -= 1
     keys = [at for at in range(count) if len(set(columns[at][1:])) > 1] if columns else []
     parts: list[list[int]] = [[]]
     for at in every:
@@ -223,6 +230,11 @@ def throughput(one: Figures) -> str:
     return number(one["ops_per_s"]) + ("*" if one["disturbed"] else "")
 
 
+def level_share(one: Figures) -> str:
+    """Format a record's share of the first level's speed, with a question mark if it is uncertain."""
+    return number(one.get("share_of_first_level"), 2) + "?" * bool(one.get("uncertain"))
+
+
 COMMON: Final[tuple[Column, ...]] = (
     ("ops/s", throughput),
     ("p50 us", field("latency_us", "p50", digits=0)),
@@ -240,7 +252,12 @@ COMMON: Final[tuple[Column, ...]] = (
 
 def remarks(records: Sequence[Figures], columns: Sequence[Column]) -> list[str]:
     """Return the footnotes to print below a table."""
-    lines = []
+    from qunfs.bench.report.conclusions import problems
+    from qunfs.bench.report.levels import UNCERTAIN, prediction_legend
+
+    lines = problems(records)
+    if any(one.get("uncertain") for one in records):
+        lines.append(UNCERTAIN)
     # The soak table needs no footnote, because it has a row for other programs' CPU use.
     if any(one["disturbed"] for one in records if one["workload"] != "soak"):
         lines.append(
@@ -252,8 +269,6 @@ def remarks(records: Sequence[Figures], columns: Sequence[Column]) -> list[str]:
             "machine of its own"
         )
     if any(name == "predicted" for name, _ in columns):
-        from qunfs.bench.report.levels import prediction_legend
-
         lines += prediction_legend(records)
     if any("added_ms" in one for one in records):
         from qunfs.bench.report import added_time

@@ -2,13 +2,14 @@
 
 from collections.abc import Callable, Sequence
 from itertools import chain
+from operator import add
 from pathlib import Path
 from typing import Annotated, Any, Final
 
 import typer
 
-from qunfs.bench.commands.output import Figures, print_table
-from qunfs.cli.output import console, say
+from qunfs.bench.commands.output import Figures, print_table, tell
+from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
 
 _MALFORMED_VALUE_ERRORS: Final = (TypeError, ValueError, LookupError, AttributeError, ArithmeticError)
@@ -32,7 +33,8 @@ def report(
     """Make one HTML page or CSV file from results.
 
     Reads all results of "qunfs bench" (*.json) in the directories, writes a self-contained page, and prints its table
-    of fault levels.  Unreadable files are listed, both in the output and on the page.
+    of fault levels.  Each build and setting has a table of its own.  Unreadable files are listed, both in the output
+    and on the page.
 
     \b
     Example:
@@ -57,7 +59,10 @@ def report(
             say(f"left out: {why}")
 
     def made(reader: Callable[[Path], dict[str, Any]]) -> tuple[Sequence[Figures], str, str]:
-        documents = [one for each in (directory, *(more or ())) for one in read_all(each, on_damage, reader)]
+        def read_named(path: Path) -> dict[str, Any]:
+            return reader(path) | {"file": str(path)}
+
+        documents = [one for each in (directory, *(more or ())) for one in read_all(each, on_damage, read_named)]
         return documents, page_of(documents, damaged) if out or not csv_to else "", of_runs(documents) if csv_to else ""
 
     with interruptible():  # Make sure that an interrupt removes the temporary directory of the plots.
@@ -101,14 +106,11 @@ def _read_validated(path: Path) -> dict[str, Any]:
 
 def print_levels(documents: Sequence[Figures]) -> None:
     """Print the report's first section, which compares the fault levels.  Its table comes last, to stay on screen."""
-    from qunfs.bench.report import added_time, conclusions, levels, projection
-
-    def tell(*lines: str) -> None:
-        for line in lines:
-            console().print(line, markup=False, emoji=False)
+    from qunfs.bench.report import added_time, conclusions, levels, overview, projection, selection
 
     tell(*conclusions.skipped_levels_note(documents))
-    for table in levels.tables(documents):
+    tables = selection.tables(documents)
+    for table in tables:
         if added := added_time.rows(table):
             tell("", added_time.TITLE)
             print_table(added[0], added[1:])
@@ -122,19 +124,22 @@ def print_levels(documents: Sequence[Figures]) -> None:
         tell(*conclusions.warnings(table), *conclusions.in_memory([{"results": table.records.values()}]))
         keys = [(level, fault) for level in table.levels for fault in table.faults(level)]
         # With these units in the headings, a table with a prediction fits into 80 columns.
-        units = {name: " ms" * (name in ("p99", "stall")) for name in table.headings()}
+        units = [" ms" * (name in ("p99", "stall") and table.lead is not levels.COMMAND) for name in table.headings()]
         rows = [
-            [key[0].name, table.state(*key), *map(str.removesuffix, map(str, table.row(*key)), units.values())]
-            for key in keys
+            [key[0].name, table.state(*key), *map(str.removesuffix, map(str, table.row(*key)), units)] for key in keys
         ]
-        print_table(["level", "state", *map("".join, units.items())], rows)
+        print_table(["level", "state", *map(add, table.headings(), units)], rows)
+    if variants := overview.variants(tables):
+        head, *rows = overview.rows(variants)
+        tell("", overview.TITLE)
+        print_table(head, rows)
 
 
 def print_warnings(documents: Sequence[Figures]) -> None:
     """Print only the warnings of :func:`print_levels`, on standard error."""
-    from qunfs.bench.report import conclusions, levels
+    from qunfs.bench.report import conclusions, selection
 
-    for line in (*chain(*map(conclusions.warnings, levels.tables(documents))), *conclusions.in_memory(documents)):
+    for line in (*chain(*map(conclusions.warnings, selection.tables(documents))), *conclusions.in_memory(documents)):
         say(line)
 
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from qunfs.bench.commands.levels import fault_columns, faulty_of
-from qunfs.bench.commands.output import BenchmarkProgress, Column, Figures, field
+from qunfs.bench.commands.output import BenchmarkProgress, Column, Figures, field, level_share
 from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability, duration_option
 
@@ -201,7 +201,7 @@ def share_columns(records: Sequence[Figures]) -> list[Column]:
     """Return the columns for speed relative to each ``--rival`` and each baseline cluster, then the fault columns."""
     titles = {one["variant"]: f"of {one['variant']}" for one in records if one.get("rival")} | _BASELINE_TITLES
     return [
-        (title, field(f"share_of_{name}", digits=2))
+        (title, level_share if name == "first_level" else field(f"share_of_{name}", digits=2))
         for name, title in titles.items()
         if any(f"share_of_{name}" in one for one in records)
     ] + fault_columns(records)

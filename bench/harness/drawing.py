@@ -1,8 +1,8 @@
 """Draw benchmark plots with matplotlib in a common style, and save them as PNG and SVG.
 
 Measured lines are solid, with error bars for the range of the runs.  A point is hollow if other programs disturbed its
-runs.  Projections are dashed, and the Q/U paper's results are grey and dotted.  Lines differ in marker as well as in
-colour.
+runs, and has a question mark if it is uncertain.  Projections are dashed, and the Q/U paper's results are grey and
+dotted.  Lines differ in marker as well as in colour.
 """
 
 import io
@@ -35,6 +35,7 @@ _HATCHES: Final = ("", "///", "...", "xxx", "---", "ooo", "|||", "+++")
 _PAPER_STYLE: Final[dict[str, Any]] = {"color": "0.45", "linestyle": ":", "linewidth": 1.4, "markersize": 6}
 _PAPER_MARKERS: Final = "+x12"
 _DISTURBED: Final = "hollow: disturbed"
+_UNCERTAIN: Final = "?: uncertain"
 _RC: Final[dict[Any, Any]] = {
     "svg.hashsalt": "qunfs",
     "font.size": 9.0,
@@ -60,12 +61,23 @@ class Line:
     projected: bool = False
     disturbed: list[int] = field(default_factory=list)
     """Indexes of the points that were measured while unrelated programs used too much CPU time."""
+    uncertain: list[int] = field(default_factory=list)
 
-    def add(self, x: float, y: float | None, spread: Sequence[float] = (), *, disturbed: bool = False) -> None:
+    def add(
+        self,
+        x: float,
+        y: float | None,
+        spread: Sequence[float] = (),
+        *,
+        disturbed: bool = False,
+        uncertain: bool = False,
+    ) -> None:
         """Append a point with error bars that span the values in ``spread``.  Do nothing if ``y`` is None."""
         if y is not None:
             if disturbed:
                 self.disturbed.append(len(self.x))
+            if uncertain:
+                self.uncertain.append(len(self.x))
             self.x.append(x)
             self.y.append(y)
             self.low.append(max(0.0, y - min(spread, default=y)))
@@ -210,6 +222,8 @@ def _draw(axes: "Axes", lines: Sequence[Line]) -> None:
         if not line.x:
             continue
         color, marker = _COLORS[index % len(_COLORS)], _STYLES[index % (len(_STYLES) - 1)][0]
+        for i in line.uncertain:
+            axes.annotate("?", (line.x[i], line.y[i]), (4, 3), textcoords="offset points", color=color)
         if line.projected:
             axes.plot(line.x, line.y, label=line.label, color=color, linestyle="--", linewidth=1.6, marker=".")
             axes.errorbar(line.x, line.y, yerr=(line.low, line.high), fmt="none", color=color, linewidth=1.6)
@@ -219,6 +233,8 @@ def _draw(axes: "Axes", lines: Sequence[Line]) -> None:
         x, y = [line.x[i] for i in line.disturbed], [line.y[i] for i in line.disturbed]
         if x:
             axes.plot(x, y, linestyle="", markerfacecolor="white", zorder=3, **style)
+    if any(line.uncertain for line in lines):
+        axes.plot([], [], " ", label=_UNCERTAIN)
     if any(line.disturbed and not line.projected for line in lines):
         axes.plot([], [], "o", color="black", markerfacecolor="white", label=_DISTURBED)
     for line, marker in zip((line for line in lines if line.from_paper and line.x), cycle(_PAPER_MARKERS)):
@@ -230,7 +246,9 @@ def _legend(figure: "Figure") -> tuple[list[Any], list[str]]:
     from matplotlib.container import ErrorbarContainer
 
     found = {label: one for axes in figure.axes for one, label in zip(*axes.get_legend_handles_labels(), strict=True)}
-    labels = sorted(found, key=lambda label: (label == _DISTURBED, not isinstance(found[label], ErrorbarContainer)))
+    labels = sorted(
+        found, key=lambda label: (label in (_DISTURBED, _UNCERTAIN), not isinstance(found[label], ErrorbarContainer))
+    )
     return [found[label] for label in labels], labels
 
 

@@ -8,6 +8,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+from qunfs.admin.health.codes import BLOCKS, METADATA, VOTES, Code
+from qunfs.admin.health.collect import collect
+from qunfs.admin.health.problems import problems
 from qunfs.admin.health.status_queries import ask
 from qunfs.base.formatting import quoted
 from qunfs.bench.harness.mounting import mounted_with
@@ -33,19 +36,25 @@ def existing_system(
     name = free_client(cluster, client)
     on_step("querying the servers")
     durability = _durability(cluster, name)
+    guest = GuestAccess(name, scratch_name())
+    _note_problems(cluster, guest)
     with temporary_directory(where) as temporary:
-        system = System(
-            temporary,
-            cluster,
-            temporary / "mnt",
-            temporary / "scratch",
-            durability,
-            guest=GuestAccess(name, scratch_name()),
-        )
+        system = System(temporary, cluster, temporary / "mnt", temporary / "scratch", durability, guest=guest)
         system.mountpoint.mkdir()
         system.scratch.mkdir()
         with _scratch_directory(system, on_step) if to_mount else contextlib.nullcontext():
             yield system
+            _note_problems(cluster, guest)
+
+
+def _note_problems(cluster: Cluster, guest: GuestAccess) -> None:
+    """Add to ``guest`` those of the cluster's present problems that may keep a server from doing its share."""
+    known = {(one["code"], one["server"]) for one in guest.problems}
+    for one in problems(collect(cluster, guest.client)):
+        # A proof stays on the machine that has found it.  Others see only the accusation.
+        matters = one.code.impact & (VOTES | METADATA | BLOCKS) or one.code is Code.SERVER_ACCUSED
+        if matters and (one.code.name, one.server) not in known:
+            guest.problems.append(one.as_object())
 
 
 def free_client(cluster: Cluster, wanted: str | None) -> str:

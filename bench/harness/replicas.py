@@ -132,6 +132,7 @@ def configuration(system: System, workload: str, **more: object) -> Figures:
         "contents": "replicated" if system.cluster.replicates_contents else "local",
         "delay_ms": system.delay_ms,
         "cluster": None if system.is_temporary else str(system.cluster.directory),
+        **({"problems": system.guest.problems} if system.guest else {}),
         **_storage(system),
         **({"mount_options": system.mount_options} if system.mount_options else {}),
         **more,

@@ -15,6 +15,7 @@ from statistics import median
 from types import UnionType
 from typing import Any, Final
 
+from qunfs.admin.health.codes import Code
 from qunfs.base.formatting import quoted
 from qunfs.bench.harness import machine
 from qunfs.protocol.model.errors import LocalError
@@ -34,6 +35,9 @@ FAULTS: Final = ("healthy", "lying", "dead")
 Running the faults in this order needs the fewest server restarts.
 """
 HEALTHY, LYING, DEAD = FAULTS
+LYING_AND_DEAD: Final = "lying+dead"
+DEGRADED: Final = "degraded"
+"""The state of a user's cluster whose servers have ``problems``, though none is dead or proven to lie."""
 
 PERCENTILE_FIELDS: Final = ("p50", "p90", "p99", "p99.9", "mean", "deviation", "max")
 
@@ -97,6 +101,8 @@ def record(configuration: Figures, runs: Sequence[Figures], **more: Any) -> Figu
     """
     if configuration.get("cluster") and (silent := silent_in(runs)):
         more |= {"fault": DEAD, "struck": silent}
+    if configuration.get("problems"):
+        more["fault"] = fault_of(configuration | more)
     return {**configuration, **medians(runs), **more, "repeat": len(runs), "runs": list(runs)}
 
 
@@ -118,7 +124,7 @@ def medians(runs: Sequence[Figures]) -> Figures:
         elif isinstance(values[0], bool):
             found[name] = any(values)
         elif isinstance(values[0], Mapping):
-            found[name] = medians(values)
+            found[name] = medians_of_parts([[value] for value in values])[0]
         elif isinstance(values[0], int | float):
             found[name] = significant(median(values))
     return found
@@ -251,8 +257,22 @@ def _is_foreign(path: Path) -> bool:
 
 
 def fault_of(one: Mapping[str, Any]) -> str:
-    """Return the server fault that was injected during the runs of a result record, or "healthy"."""
-    return str(one.get("fault", HEALTHY))
+    """Return the server fault that was injected or found during the runs of a result record, or "healthy"."""
+    if liars_in(one):
+        return LYING
+    fault = str(one.get("fault", HEALTHY))
+    return DEGRADED if fault == HEALTHY and one.get("problems") else fault
+
+
+def liars_in(one: Mapping[str, Any]) -> set[int]:
+    """Return the servers of a user's cluster that were proven to lie before or after the runs of a result record."""
+    return {problem["server"] for problem in one.get("problems", ()) if problem["code"] == Code.SERVER_LIES.name}
+
+
+def state_of(one: Mapping[str, Any]) -> str:
+    """Describe the servers of a user's cluster during the runs of a result record, such as "1 lying, 1 dead"."""
+    counts = {LYING: len(liars_in(one)), DEAD: len(one.get("struck", ()))}
+    return ", ".join(f"{count} {fault}" for fault, count in counts.items() if count) or fault_of(one)
 
 
 def per(total: float, operations: float) -> float:

@@ -4,9 +4,9 @@ The speed of a shared machine drifts, so ratios are computed only between runs o
 """
 
 import contextlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from statistics import median
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from qunfs.bench.harness.result_format import Figures, record, significant
 from qunfs.bench.harness.runs import Tell
@@ -60,6 +60,22 @@ def ratio_of(ours: Sequence[float], theirs: Sequence[float]) -> Ratio:
     count, cuts = len(ratios), min(PARTS, len(ratios))
     parts = [median(ratios[count * part // cuts : count * (part + 1) // cuts]) for part in range(cuts)]
     return Ratio(median(ratios), min(parts), max(parts), count)
+
+
+def ratio_of_runs(
+    ours: Mapping[str, Any], theirs: Mapping[str, Any], figure: Callable[[Mapping[str, Any]], float | None]
+) -> Ratio | None:
+    """Return the ratio of a figure in two result records, with the spread of their runs, or None if either lacks it."""
+    value, yardstick = figure(ours), figure(theirs)
+    if value is None or not yardstick:
+        return None
+    one = [*filter(None, map(figure, ours["runs"]))] or [value]
+    other = [*filter(None, map(figure, theirs["runs"]))] or [yardstick]
+    rounds = min(len(one), len(other))
+    if len(one) != len(other):  # The runs cannot be paired by round, so assume the widest possible spread.
+        one, other = [min(one), max(one)], [max(other), min(other)]
+    ratios = [value / yardstick, *(mine / its for mine, its in zip(one, other, strict=True))]
+    return Ratio(ratios[0], min(ratios), max(ratios), rounds)
 
 
 def in_rounds(

@@ -16,8 +16,8 @@ from qunfs.bench.clocks import REAL_TIME, Clocks
 from qunfs.bench.harness.cpu_usage import with_descendants
 from qunfs.bench.harness.mounting import NoServers, mounted_with, passed_through, passthrough_directories
 from qunfs.bench.harness.replicas import configuration
-from qunfs.bench.harness.result_format import FOREIGN_MAX, HEALTHY, WITHOUT_SERVERS, Figures
-from qunfs.bench.harness.rounds import set_ratio
+from qunfs.bench.harness.result_format import FOREIGN_MAX, HEALTHY, WITHOUT_SERVERS, Figures, fault_of, state_of
+from qunfs.bench.harness.rounds import ratio_of_runs, set_ratio
 from qunfs.bench.harness.runs import FaultScope, Servers
 from qunfs.bench.system import System, scratch_name, storage_of, uninterrupted
 from qunfs.protocol.model.errors import LocalError
@@ -125,8 +125,8 @@ def conditions_of(one: Mapping[str, Any]) -> str:
     contents = ", replicated" if one.get("contents") == "replicated" else ""
     faulty = f", t={one['t']}" if one.get("t") not in (None, one["b"]) else ""
     fault = f", {one['fault']}" if "fault" in one else ""
-    if one.get("cluster") and one.get("struck"):
-        fault = f", {len(one['struck'])} {one['fault']}"
+    if one.get("cluster") and fault_of(one) != HEALTHY:
+        fault = f", {state_of(one)}"
     return faulty + contents + (f", {one['delay_ms']:g} ms" if one.get("delay_ms") else "") + fault
 
 
@@ -172,6 +172,8 @@ def set_level_shares(records: Sequence[Figures]) -> None:
         for one in ours:  # They were measured from the lowest level up, and healthy first.
             first = firsts.setdefault(tuple(map(one.get, ("variant", "durability", "contents", "delay_ms"))), one)
             _set_share("first_level", one, first)
+            share = ratio_of_runs(one, first, lambda its: its["ops_per_s"])
+            one["uncertain"] = one is not first and not (share and share.is_conclusive)
 
 
 def _set_share(name: str, run: Figures, other: Figures) -> None:

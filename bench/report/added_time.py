@@ -45,9 +45,10 @@ def of_row(table: FaultLevelTable, level: Level, fault: str) -> dict[str, float 
     """Return the added times of a table's row, by their names in the JSON, or nothing if it has none."""
     share = table.share(level, fault, POSTMARK)
     first_per_s = table.value(table.levels[0], HEALTHY, POSTMARK)
-    if len(table.levels) < 2 or not share or not first_per_s:
-        return {}
     one = table.records.get((level, fault, POSTMARK), {})
+    # With several mounts, the inverse of the rate is not the time of a transaction.
+    if len(table.levels) < 2 or not share or not first_per_s or one.get("mounts", 1) > 1:
+        return {}
     predicted_share, _ = table.predicted(level, fault) or (None, None)
     return {
         # From the share, since time slices take it round by round, which cancels the machine's drift.

@@ -1,15 +1,15 @@
 """Summarize the table of fault levels in sentences and warnings, for the terminal and the HTML report."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
-from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, fault_of
+from qunfs.base.formatting import plain
+from qunfs.bench.harness.result_format import DEAD, DEGRADED, HEALTHY, LYING, LYING_AND_DEAD, fault_of
 from qunfs.bench.harness.rounds import ROUNDS_MIN, Ratio
 from qunfs.bench.report.levels import (
     COMMAND,
     LATENCY,
     POSTMARK,
-    THROUGHPUT,
     FaultLevelTable,
     Figures,
     Level,
@@ -17,10 +17,17 @@ from qunfs.bench.report.levels import (
     counted,
     milliseconds,
     percent_range,
+    precise,
     rounded,
 )
 
 _UNSTEADY: Final = "The runs differ too much to tell"
+_CULPRITS: Final = {
+    DEAD: "dead servers",
+    LYING: "liars",
+    LYING_AND_DEAD: "liars beside dead servers",
+    DEGRADED: "degraded servers",
+}
 
 
 def sentences(table: FaultLevelTable) -> list[str]:
@@ -28,20 +35,26 @@ def sentences(table: FaultLevelTable) -> list[str]:
 
     Use the results of a command or of PostMark if there are any, and otherwise the update throughput.
     """
-    measure = next(filter(table.of, (COMMAND, POSTMARK)), THROUGHPUT)
-    levels = [level for level in table.levels if table.value(level, HEALTHY, measure)]
+    measure = table.lead
+    levels = [level for level in table.levels if table.value(level, HEALTHY, measure) is not None]
     if not levels:
         remedy = (
-            "start all servers, measure again, and report both" if table.levels[0].cluster else "add --under healthy"
+            "mend the servers, measure again, and report both" if table.levels[0].cluster else "add --under healthy"
         )
         return [f"No healthy run is among the results, so there is nothing to compare with: {remedy}."]
-    return [_tolerance(table, measure, levels), _step(table, measure, levels), _faults(table, measure, levels)]
+    figures = [_figures(table, levels)] if measure is COMMAND else []
+    if table.why_no_speed:
+        return figures
+    costs = (_tolerance(table, measure, levels), _step(table, measure, levels), _faults(table, measure, levels))
+    return [*figures, *filter(None, costs)]
 
 
 def warnings(table: FaultLevelTable) -> list[str]:
     """Return warnings about whatever makes the table's figures mean less than they seem to."""
     are_most = 2 * sum(table.is_disturbed(*cell) for cell in table.records) > len(table.records)
     found = ["Other programs disturbed most of these runs. Measure again on an idle machine."] if are_most else []
+    found += [table.why_no_speed] if table.why_no_speed else []
+    found += problems(table.records.values())
     commands = table.of(COMMAND)
     if any(map(is_nearly_idle, commands)):
         found.append("The command hardly used the mount. Check that it does its work in its working directory.")
@@ -50,9 +63,15 @@ def warnings(table: FaultLevelTable) -> list[str]:
             '! The command left processes running, which were killed, so their work is missing. End it with "wait". '
             'In sh, "&>FILE" starts a background job: write ">FILE 2>&1".'
         )
-    if any(fault_of(one) == LYING for one in commands):
+    if any(fault_of(one) in (LYING, LYING_AND_DEAD) and not one.get("cluster") for one in commands):
         found.append("Each run has a new mount, which must find the liars anew. That weighs most on a short job.")
     return found
+
+
+def problems(records: Iterable[Figures]) -> list[str]:
+    """Return a line for each problem that a user's cluster had before or after its runs."""
+    lines = (plain(f"In {one['cluster']}: {its['summary']}.") for one in records for its in one.get("problems", ()))
+    return [*dict.fromkeys(lines)]
 
 
 def in_memory(documents: Sequence[Figures]) -> list[str]:
@@ -83,8 +102,20 @@ def skipped_levels_note(documents: Sequence[Figures]) -> list[str]:
     return [f"Time ran out, so the paper's benchmarks measured only counters at {names}."] if names else []
 
 
-def _subject(measure: Metric) -> str:
-    return {POSTMARK: "PostMark", COMMAND: "the command"}.get(measure, "updating")
+def _subject(table: FaultLevelTable) -> str:
+    if table.unit(table.lead) != table.lead.unit:
+        return f"the command (by its {table.unit(table.lead)})"
+    return {POSTMARK: "PostMark", COMMAND: "the command"}.get(table.lead, "updating")
+
+
+def _figures(table: FaultLevelTable, levels: list[Level]) -> str:
+    """Give a command's own figure, or its seconds, at each healthy level."""
+    figures = [
+        f"{precise(found.value)}{'?' * table.is_uncertain(level, HEALTHY, COMMAND)} at {level.name}"
+        for level in levels
+        if (found := table.absolute(level, HEALTHY, COMMAND))
+    ]
+    return f"The command's {table.unit(COMMAND)} on healthy servers: {'; '.join(figures)}."
 
 
 def _too_few(question: str) -> str:
@@ -103,7 +134,7 @@ def _tolerance(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> 
     """
     first, *others = levels
     if not others and measure is COMMAND:
-        return f"At {first.name}, with all servers healthy, the command takes {table.cells(first, HEALTHY)[0]} seconds."
+        return ""
     if not others:
         rate = rounded(table.value(first, HEALTHY, measure) or 0)
         done = f"PostMark makes {rate} transactions" if measure is POSTMARK else f"clients make {rate} updates"
@@ -112,7 +143,7 @@ def _tolerance(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> 
     speeds = [f"{_change(ratio)} at {one.name}" for one, ratio in ends.items() if ratio and ratio.is_conclusive]
     phrases = []
     if speeds:
-        text = f"With all servers healthy, {_subject(measure)} is {' and '.join(speeds)}, compared with {first.name}"
+        text = f"With all servers healthy, {_subject(table)} is {' and '.join(speeds)}, compared with {first.name}"
         latency = table.estimate(others[-1], HEALTHY, LATENCY)
         low, high = (table.value(one, HEALTHY, LATENCY) for one in (first, others[-1]))
         if low and high and latency and latency.is_conclusive:
@@ -120,7 +151,7 @@ def _tolerance(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> 
             text += f" and {milliseconds(high)} at {others[-1].name}"
         phrases.append(f"{text}.")
     if doubts := {one.name: ratio for one, ratio in ends.items() if ratio and not ratio.is_conclusive}:
-        question = f"the speed of {_subject(measure)} at {' and '.join(doubts)}"
+        question = f"the speed of {_subject(table)} at {' and '.join(doubts)}"
         if any(ratio.rounds < ROUNDS_MIN for ratio in doubts.values()):
             phrases.append(_too_few(question))
         else:
@@ -146,7 +177,7 @@ def _step(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> str:
     if table.fault_turns or not table.turns:
         ratios[f" with liars ({high.b} lying against {low.b})"] = table.ratio(measure, (high, LYING), (low, LYING))
     changes = [_change(ratio) + when for when, ratio in ratios.items() if ratio and ratio.is_conclusive]
-    speed = f", and {_subject(measure)} is {' without a liar and '.join(changes)}" if changes else ""
+    speed = f", and {_subject(table)} is {' without a liar and '.join(changes)}" if changes else ""
     doubts = [_doubt(one, f"what that costs{when}") for when, one in ratios.items() if one and not one.is_conclusive]
     return " ".join([f"Going from {low.name} to {high.name} takes {servers}{speed}.", *doubts[:1]])
 
@@ -154,7 +185,7 @@ def _step(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> str:
 def _faults(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> str:
     """Describe the slowdown that dead and lying servers cause, the longest stall, and the number of lies."""
     costs, doubts, scarce, most = [], [], [], 0.0
-    for fault, who in ((DEAD, "dead servers"), (LYING, "liars")):
+    for fault, who in _CULPRITS.items():
         kept = [ratio for level in levels if (ratio := table.ratio(measure, (level, fault), (level, HEALTHY)))]
         if not kept:
             continue
@@ -175,8 +206,8 @@ def _faults(table: FaultLevelTable, measure: Metric, levels: list[Level]) -> str
     if costs:
         chance = " (more than 100% may be chance)" * (round(most, 2) > 1)
         speeds = " and at ".join(costs)
-        phrases.insert(0, f"Against the same level when healthy, {_subject(measure)} runs at {speeds}{chance}.")
-    stalls = [ms for level in levels for fault in (DEAD, LYING) if (ms := table.stall_ms(level, fault))]
+        phrases.insert(0, f"Against the same level when healthy, {_subject(table)} runs at {speeds}{chance}.")
+    stalls = [ms for level in levels for fault in _CULPRITS if (ms := table.stall_ms(level, fault))]
     if stalls:
         phrases.append(f"The longest stall under a fault was {milliseconds(max(stalls))}.")
     runs = {id(run): run for one in table.records.values() for run in one["runs"]}.values()

@@ -5,8 +5,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
-from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, fault_of, significant
-from qunfs.bench.report import added_time, levels
+from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, LYING_AND_DEAD, fault_of, liars_in, significant
+from qunfs.bench.report import added_time, levels, selection
+from qunfs.bench.report.command_table import costs_of
 from qunfs.bench.report.conclusions import is_nearly_idle
 from qunfs.bench.report.levels import Figures
 
@@ -28,46 +29,61 @@ def of_runs(documents: Sequence[Figures]) -> str:
             row = {"workload": one["workload"], "round": number}
             row |= _flattened({**one, **run})
             silent = run.get("silent", ())
-            row |= _state({"fault": DEAD if silent else HEALTHY, "struck": silent} if one.get("cluster") else one)
+            found = {"fault": DEAD if silent else HEALTHY, "struck": silent} if one.get("cluster") else {}
+            row |= _state({**one, **found})
             for place, part in enumerate(run.get("parts", ()), 1):
                 figures = {name: part.get(name) for name in ("seconds", "latency_us")}
                 row |= _flattened(figures, f"{part.get('operation') or f'part{place}'}_")
-            rows.append(row | {name: made[name] for name in ("finished", "command")})
+            rows.append(row | {name: made[name] for name in ("finished", "command")} | _build(made.get("versions", {})))
     return _text(rows)
 
 
 def of_levels(documents: Sequence[Figures]) -> str:
     """Return the table of fault levels, with a row for each level and state."""
-    tables = levels.tables(documents)
+    tables = selection.tables(documents)
     return _text([_row(one, level, fault) for one in tables for level in one.levels for fault in one.faults(level)])
 
 
 def _row(table: levels.FaultLevelTable, level: levels.Level, fault: str) -> Figures:
     one = table.worst(level, fault)
     row = {"level": level.name, "b": level.b, "t": level.t, "n": level.n, **_state(one)}
-    row |= {name: one.get(name) for name in ("durability", "contents", "delay_ms", "mount_options")}
-    measures = [measure for measure in table.measures if table.value(level, fault, measure)]
+    row |= {name: one.get(name) for name in ("durability", "contents", "delay_ms", "mount_options", "mounts", "cold")}
+    measures = [measure for measure in table.measures if table.value(level, fault, measure) is not None]
     for measure in measures:
         if measure is levels.COMMAND:
             each = [run["seconds"] for run in one["runs"]]
             row |= {"seconds": one["seconds"], "min_seconds": min(each), "max_seconds": max(each)}
             row |= {"share_of_first": table.share(level, fault, measure), "run": one["run"]}
+            row["uncertain"] = table.is_uncertain(level, fault, measure)
+            if one.get("metric"):
+                each = [*map(levels.figure_of, one["runs"])]
+                row |= _flattened(one["metric"], "metric_")
+                row |= {"min_metric_value": min(each), "max_metric_value": max(each)}
         else:
             row[_HEADINGS[measure]] = table.value(level, fault, measure)
             row[f"{measure.name.lower()}_share_of_first"] = table.share(level, fault, measure)
+            row[f"{measure.name.lower()}_uncertain"] = table.is_uncertain(level, fault, measure)
     waits = {"p99_ms": table.p99_ms(level, fault), "stall_ms": table.stall_ms(level, fault)}
     row |= waits | {"disturbed": any(table.is_disturbed(level, fault, measure) for measure in measures)}
     if levels.COMMAND in measures:
-        row |= levels.costs_of(one) | {"left_running": one.get("left_running"), "hardly_used": is_nearly_idle(one)}
+        row |= costs_of(one) | {"left_running": one.get("left_running"), "hardly_used": is_nearly_idle(one)}
     row |= {name: one.get(name) for name in ("file_system", "in_memory")}
     row["predicted_share"], row["predicted_error"] = table.predicted(level, fault) or (None, None)
     row["not_predicted"] = table.records.get((level, fault, table.measures[0]), {}).get("not_predicted")
-    return row | added_time.of_row(table, level, fault)
+    return row | added_time.of_row(table, level, fault) | _build(table.versions) | {"conditions": table.conditions}
+
+
+def _build(versions: Figures) -> dict[str, Any]:
+    return {"version": versions.get("qunfs"), "commit": versions.get("commit"), "compiled": versions.get("compiled")}
 
 
 def _state(one: Figures) -> dict[str, Any]:
     fault, count = fault_of(one), len(one.get("struck", ()))
-    return {"fault": fault, "servers_down": count * (fault == DEAD), "servers_lying": count * (fault == LYING)}
+    if one.get("cluster"):
+        codes = " ".join(dict.fromkeys(problem["code"] for problem in one.get("problems", ())))
+        return {"fault": fault, "servers_down": count, "servers_lying": len(liars_in(one)), "problems": codes or None}
+    lying = {LYING: count, LYING_AND_DEAD: one["b"]}.get(fault, 0)
+    return {"fault": fault, "servers_down": count - lying, "servers_lying": lying}
 
 
 def _flattened(figures: Figures, prefix: str = "") -> Iterator[tuple[str, Any]]:

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from qunfs.bench.harness.drawing import Panel, as_svg, shares_plot, why_no_plots
 from qunfs.bench.harness.result_format import MEASURED
-from qunfs.bench.report import added_time, conclusions, level_plot, levels, projection
+from qunfs.bench.report import added_time, conclusions, level_plot, levels, overview, projection, selection
 from qunfs.bench.report.plots import plot
 
 Figures = Mapping[str, Any]
@@ -30,6 +30,7 @@ th, td { padding: .15rem .3rem; text-align: right; border-bottom: 1px solid #ddd
 .levels small { display: inline-block; min-width: 4.6em; font-size: 13px; color: #555; }
 .levels i { display: inline-block; width: 1.1em; font-style: normal; }
 .healthy i { color: #0072b2; } .dead i { color: #e69f00; } .lying i { color: #b5367f; }
+.lying-dead i { color: #009e73; } .degraded i { color: #56b4e9; }
 .plots { display: grid; grid-template-columns: repeat(auto-fill, minmax(min(26rem, 100%), 1fr)); gap: .8rem; }
 .plots.shares { grid-template-columns: repeat(auto-fit, minmax(min(17rem, 100%), 1fr)); margin: 1rem 0; }
 .projection { display: flex; flex-wrap: wrap; gap: 1rem 2rem; align-items: flex-start; margin-bottom: 1rem; }
@@ -45,8 +46,8 @@ code { background: #f2f2f2; padding: 0 .2rem; } .small, dl { color: #444; font-s
   .levels small { display: block; min-width: 0; font-size: 11px; } .projection table { font-size: 12px; }
 }
 """
-_MARKERS: Final = dict(zip(levels.SHOWN_FAULTS, ("&#9679;", "&#9632;", "&#9650;"), strict=True))
-"""HTML symbols for the healthy, dead and lying states, matching the markers in the plots."""
+_MARKERS: Final = dict(zip(levels.SHOWN_FAULTS, ("&#9679;", "&#9632;", "&#9650;", "&#9670;", "&#9660;"), strict=True))
+"""HTML symbols for the servers' states, matching the markers in the plots."""
 _LEFT_OUT: Final = frozenset({"postmark", "direct-calls", "server-cpu", "wire"})
 """Plots that the page omits, because they only repeat the table of fault levels or one column of another table."""
 
@@ -62,7 +63,7 @@ def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[
 
     ``damaged`` lists error messages for result files that could not be read.
     """
-    tables, lack = levels.tables(documents), why_no_plots()
+    tables, lack = selection.tables(documents), why_no_plots()
     missing = [*damaged, lack] if lack else damaged
     title = "What does a fault level cost?" if tables else "Benchmark results"
     drawn = [
@@ -74,6 +75,7 @@ def page(documents: Sequence[Figures], plots: Sequence[Path], damaged: Sequence[
         *(f"<p class='damaged'><b>Missing from this page:</b> {html.escape(why)}</p>" for why in missing),
         *(f"<p class='damaged'>{html.escape(line)}</p>" for line in conclusions.in_memory(documents)),
         *(f"<p>{html.escape(line)}</p>" for line in conclusions.uncompiled(documents)),
+        _overview(overview.variants(tables)),
         *(
             _heading(table, len(tables)) + _level_comparison(table) + _added(table) + _projection(table)
             for table in tables
@@ -120,6 +122,13 @@ def _plain_table(rows: Sequence[Sequence[str]]) -> str:
     return f"<div class='wide'><table>{''.join(lines)}</table></div>"
 
 
+def _overview(variants: overview.Variants) -> str:
+    if not variants:
+        return ""
+    drawn = _panels(panels := level_plot.side_by_side(variants), is_alone=len(panels) == 1)
+    return f"<h2>{overview.TITLE}</h2>{_plain_table(overview.rows(variants))}<div class='plots shares'>{drawn}</div>"
+
+
 def _added(table: levels.FaultLevelTable) -> str:
     if not (rows := added_time.rows(table)):
         return ""
@@ -144,7 +153,7 @@ def _level_comparison(table: levels.FaultLevelTable) -> str:
     items = "".join(f"<li>{html.escape(sentence)}</li>" for sentence in conclusions.sentences(table))
     items += "".join(f"<li><b>{html.escape(warning)}</b></li>" for warning in conclusions.warnings(table))
     about = "".join(f"<th class='text about'>{name}</th>" for name in ("level", "servers", "survives"))
-    figures = "".join(f"<th>{name}</th>" for name in table.headings())
+    figures = "".join(f"<th>{html.escape(name)}</th>" for name in table.headings())
     head = f"<thead><tr>{about}<th class='text'>state</th>{figures}</tr></thead>"
     body = "".join(_level(table, level) for level in table.levels)
     drawn = _panels(panels := level_plot.measured(table), is_alone=len(panels) == 1)
@@ -169,7 +178,7 @@ def _level(table: levels.FaultLevelTable, level: levels.Level) -> str:
         cells = [
             f"<b>{share}</b> <small>{figure}</small>" if share else figure for share, figure in table.row(level, fault)
         ]
-        state = f"<td class='text {fault}'><i>{_MARKERS[fault]}</i>{table.state(level, fault)}</td>"
+        state = f"<td class='text {fault.replace('+', '-')}'><i>{_MARKERS[fault]}</i>{table.state(level, fault)}</td>"
         lines.append(f"<tr>{'' if index else about}{state}{''.join(f'<td>{cell}</td>' for cell in cells)}</tr>")
     return f"<tbody>{''.join(lines)}</tbody>"
 

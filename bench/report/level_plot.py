@@ -1,53 +1,35 @@
 """Plot the table of fault levels, with a panel per metric, a line per fault, and a panel for projected throughput."""
 
+import textwrap
 from collections.abc import Sequence
 from pathlib import Path
+from statistics import median
 from typing import Final
 
 from qunfs.bench.harness.drawing import Line, Panel, paper_line, require_matplotlib, save, shares_plot
 from qunfs.bench.harness.result_format import HEALTHY
-from qunfs.bench.report import projection, published_results
-from qunfs.bench.report.levels import (
-    COMMAND,
-    LATENCY,
-    POSTMARK,
-    SHOWN_FAULTS,
-    THROUGHPUT,
-    FaultLevelTable,
-    Figures,
-    Level,
-    Metric,
-    tables,
-)
+from qunfs.bench.report import overview, projection, published_results
+from qunfs.bench.report.levels import POSTMARK, SHOWN_FAULTS, THROUGHPUT, FaultLevelTable, Figures, Level, Metric
+from qunfs.bench.report.selection import tables
 
-_LABELS: Final = dict(zip(SHOWN_FAULTS, ("healthy", "with dead servers", "with liars"), strict=True))
-_TITLES: Final = {
-    COMMAND: "the command's speed",
-    POSTMARK: "PostMark",
-    LATENCY: "latency (lower is better)",
-    THROUGHPUT: "throughput",
-}
-_PAPER: Final = "paper, a machine each"
-_OFFSETS: Final = (0.0, -0.08, 0.08)
-"""Horizontal offsets for each fault's points, which keep their error bars from overlapping."""
+_STATES: Final = ("healthy", "with dead servers", "with liars", "lying and dead", "degraded")
+_LABELS: Final = dict(zip(SHOWN_FAULTS, _STATES, strict=True))
+_PAPER: Final = "paper, a machine each (scaled)"
+_OFFSET: Final = 0.06
+"""Horizontal distance between the points of two lines, which keeps their error bars from overlapping."""
+_LABEL_WIDTH: Final = 44
 
 
 def draw(documents: Sequence[Figures], stem: Path) -> list[Path]:
-    """Save a plot of the first fault-level table as PNG and SVG, and return the paths.
+    """Save a plot of the fault levels as PNG and SVG, and return the paths.
 
     Write nothing if there is nothing to compare.
     """
-    for table in tables(documents)[:1]:
-        if shown := panels(table):
-            require_matplotlib()
-            return save(shares_plot(shown), stem)
+    found = tables(documents)
+    if shown := found and (side_by_side(overview.variants(found)) or panels(found[0])):
+        require_matplotlib()
+        return save(shares_plot(shown), stem)
     return []
-
-
-def plotted(table: FaultLevelTable) -> list[Metric]:
-    """Return the metrics with a fault-free result at the lowest fault level and at least one more to compare with."""
-    first = table.levels[0]
-    return [one for one in table.measures if table.value(first, HEALTHY, one) and len(table.of(one)) > 1]
 
 
 def panels(table: FaultLevelTable) -> list[Panel]:
@@ -56,18 +38,31 @@ def panels(table: FaultLevelTable) -> list[Panel]:
 
 
 def measured(table: FaultLevelTable) -> list[Panel]:
-    """Return one panel for each measured metric that can be plotted."""
-    first, names = table.levels[0], _names(table.levels)
-    where = "Your clusters" if first.cluster else "One machine"
-    return [
-        Panel(
-            f"{where}: {_TITLES[measure]}",
-            _lines(table, measure),
-            names,
-            f"{'time' if measure.is_time else 'speed'} ({first.name} = 1)",
-        )
-        for measure in plotted(table)
-    ]
+    """Return a panel in absolute units for each metric that has several results to compare."""
+    found = []
+    for measure in table.measures:
+        if len(table.of(measure)) > 1 and not table.why_no_speed:
+            rows = [(_LABELS[fault], table, fault) for fault in SHOWN_FAULTS]
+            lines = _lines(rows, measure, table.levels) + _expected(table, measure)
+            found.append(Panel(_title(table, measure), lines, _names(table.levels), _axis(table, measure)))
+    return found
+
+
+def side_by_side(variants: overview.Variants) -> list[Panel]:
+    """Return a panel for each state of the servers, with a line for each build or setting."""
+    shown = {label: table for label, table in variants.items() if not table.why_no_speed}
+    if not shown:
+        return []
+    first = next(iter(shown.values()))
+    levels = sorted({level for table in shown.values() for level in table.levels})
+    found = []
+    for fault, state in _LABELS.items():
+        lines = _lines([(label, table, fault) for label, table in shown.items()], first.lead, levels)
+        if any(line.x for line in lines):
+            found.append(
+                Panel(f"{_title(first, first.lead)}, {state}", lines, _names(levels), _axis(first, first.lead))
+            )
+    return found
 
 
 def projected(table: FaultLevelTable) -> list[Panel]:
@@ -78,48 +73,72 @@ def projected(table: FaultLevelTable) -> list[Panel]:
     # Keep unmeasured values of b on the x axis, because omitting them would distort the slope.
     levels = sorted({*shares, *(Level(b, b, 5 * b + 1, "") for b in range(min(shares).b, max(shares).b))})
     line = Line("projected, a machine each", projected=True)
+    scale = median(table.projected[min(shares)])
     for level, share in shares.items():
-        line.add(levels.index(level), share.value, (share.low, share.high))
-    paper = {levels.index(level): share for level, share in projection.of_the_paper(table).items() if level in levels}
+        spread = (scale * share.low, scale * share.high)
+        line.add(levels.index(level), scale * share.value, spread, uncertain=bool(line.x) and not share.is_conclusive)
+    paper = {levels.index(one): scale * its for one, its in projection.of_the_paper(table).items() if one in levels}
     theirs = paper_line(_PAPER, paper if len(paper) > 1 else {})
-    # The empty lines use up the colours of the healthy, dead and lying lines, so this line gets a colour of its own.
+    # The empty lines use up the colours of the measured lines, so this line gets a colour of its own.
     lines = [*(Line("") for _ in SHOWN_FAULTS), line, theirs]
     title = "Projection: throughput with\na machine for each server" + " (disturbed)" * projection.is_disturbed(table)
-    return [Panel(title, lines, _names(levels), f"speed ({min(shares).name} = 1)")]
+    return [Panel(title, lines, _names(levels), _axis(table, THROUGHPUT))]
+
+
+def _title(table: FaultLevelTable, measure: Metric) -> str:
+    return f"{'Your clusters' if table.levels[0].cluster else 'One machine'}: {measure.name}"
+
+
+def _axis(table: FaultLevelTable, measure: Metric) -> str:
+    return f"{_literal(table.unit(measure))}\n({'lower' if table.is_less_better(measure) else 'higher'} is better)"
 
 
 def _names(levels: Sequence[Level]) -> list[str]:
-    return [level.name.replace(", ", "\n").replace(" (", "\n(").replace("$", r"\$") for level in levels]
+    return [_literal(level.name.replace(", ", "\n").replace(" (", "\n(")) for level in levels]
 
 
-def _lines(table: FaultLevelTable, measure: Metric) -> list[Line]:
-    lines = [Line(_LABELS[fault]) for fault in SHOWN_FAULTS]
-    for line, fault, offset in zip(lines, SHOWN_FAULTS, _OFFSETS, strict=True):
-        for x, level in enumerate(table.levels):
-            if share := table.estimate(level, fault, measure):
+def _literal(text: str) -> str:
+    """Keep matplotlib from reading a user's text as a formula."""
+    return text.replace("$", r"\$")
+
+
+def _lines(rows: Sequence[tuple[str, FaultLevelTable, str]], measure: Metric, levels: Sequence[Level]) -> list[Line]:
+    """Return a line over the levels for each label, table and fault."""
+    lines = []
+    for label, table, fault in rows:
+        line = Line(_literal(textwrap.fill(label, _LABEL_WIDTH)))
+        for x, level in enumerate(levels):
+            if found := table.absolute(level, fault, measure):
                 # Omit error bars for a single run.  They would show only the variation of the fault-free measurements,
                 # and look too precise.
-                spread = (share.low, share.high) if share.rounds > 1 else ()
-                line.add(x + offset, share.value, spread, disturbed=table.is_disturbed(level, fault, measure))
-    if measure is table.measures[0]:
-        lines += _predicted(table)
-    if measure is POSTMARK:
-        lines.append(_of_the_paper(table))
+                spread = (found.low, found.high) if found.rounds > 1 else ()
+                is_uncertain = table.is_uncertain(level, fault, measure)
+                line.add(
+                    x, found.value, spread, disturbed=table.is_disturbed(level, fault, measure), uncertain=is_uncertain
+                )
+        lines.append(line)
+    drawn = [line for line in lines if line.x]
+    for place, line in enumerate(drawn):
+        line.x = [x + _OFFSET * (place - (len(drawn) - 1) / 2) for x in line.x]
     return lines
 
 
-def _predicted(table: FaultLevelTable) -> list[Line]:
-    """Return the line of the healthy levels' predicted shares, if there are any."""
-    line = Line("predicted, healthy, a machine each", projected=True)
+def _expected(table: FaultLevelTable, measure: Metric) -> list[Line]:
+    """Return the lines for a machine per server: the prediction, and the Q/U paper's PostMark.
+
+    Both are shares, since their machines are not this one, and so they start at the first level's measured figure.
+    """
+    first = table.absolute(table.levels[0], HEALTHY, measure)
+    if first is None or measure is not table.measures[0]:
+        return []
+    power = -1 if table.is_less_better(measure) else 1
+    line = Line("predicted, a machine each (scaled)", projected=True)
     for x, level in enumerate(table.levels):
         if found := table.predicted(level, HEALTHY):
-            line.add(x, found[0], (found[0] - found[1], found[0] + found[1]))
-    return [line] if line.x else []
-
-
-def _of_the_paper(table: FaultLevelTable) -> Line:
-    """Return the Q/U paper's PostMark rates as a line, relative to its rate at the table's lowest fault level."""
+            share, error = found
+            middle, *ends = (first.value * its**power for its in (share, share - error, share + error))
+            line.add(x, middle, ends)
     rates = {x: published_results.POSTMARK_PER_S.get(one.b) for x, one in enumerate(table.levels) if one.b == one.t}
-    first = rates.get(0)
-    shares = {x: rate / first for x, rate in rates.items() if rate and first}
-    return paper_line(_PAPER, shares if len(shares) > 1 else {})
+    theirs = rates.get(0) if measure is POSTMARK else None
+    scaled = {x: first.value * rate / theirs for x, rate in rates.items() if rate and theirs}
+    return [line, paper_line(_PAPER, scaled if len(scaled) > 1 else {})]

@@ -1,28 +1,26 @@
-"""Build the table that compares fault levels: select its result records, and format its cells and legend.
+"""The table that compares fault levels: its figures, and the text of its cells and legend.
 
 A *share* is a result relative to that of the first level with healthy servers.  *Short turns* are the brief,
 alternating time slices in which the speeds are measured (:mod:`qunfs.bench.levels.interleaved_comparison`).
 """
 
 import math
-from collections import Counter
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import cycle, islice
 from operator import truediv
-from pathlib import PurePath
 from statistics import median
 from typing import Any, ClassVar, Final, NamedTuple, TypeVar
 
 from qunfs.base.formatting import plain
-from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, fault_of
-from qunfs.bench.harness.rounds import ROUNDS_MIN, SPREAD_MAX, Ratio, ratio_of
-from qunfs.bench.workloads.counters.counter import is_bundled
+from qunfs.bench.harness.result_format import DEAD, DEGRADED, HEALTHY, LYING, LYING_AND_DEAD, state_of
+from qunfs.bench.harness.rounds import SPREAD_MAX, Ratio, ratio_of, ratio_of_runs
 
 Figures = Mapping[str, Any]
 T = TypeVar("T")
 
-SHOWN_FAULTS: Final = (HEALTHY, DEAD, LYING)
+SHOWN_FAULTS: Final = (HEALTHY, DEAD, LYING, LYING_AND_DEAD, DEGRADED)
+UNCERTAIN: Final = f"? Uncertain: there were too few runs, or this share varied by over {SPREAD_MAX:.0%}."
 DISTURBED: Final = "* Disturbed: other programs or virtual machines used more than 5% of the processors."
 
 
@@ -55,7 +53,8 @@ class Level(NamedTuple):
 
     def state(self, fault: str) -> str:
         """Return a label for the servers' state under a fault, such as "2 dead"."""
-        return {HEALTHY: HEALTHY, DEAD: f"{self.t} dead", LYING: f"{self.b} lying"}[fault]
+        both = f"{self.b} lying, {self.t - self.b} dead"
+        return {DEAD: f"{self.t} dead", LYING: f"{self.b} lying", LYING_AND_DEAD: both}.get(fault, fault)
 
 
 RowKey = tuple[Level, str]
@@ -67,6 +66,7 @@ class Metric:
     """A metric that forms one column of the table.  ``takes`` selects the result records that belong to it."""
 
     name: str
+    unit: str
     takes: Callable[[Figures], bool]
     value: Callable[[Figures], float | None]
     """A function that extracts the metric from a result record or from one of its runs."""
@@ -83,7 +83,8 @@ def _is_increment(one: Figures) -> bool:
     return (one["workload"], one["operation"], one["variant"]) == ("counter", "increment", "normal")
 
 
-def _struck(one: Figures) -> int:
+def servers_struck(one: Figures) -> int:
+    """Return the number of servers that a record's fault has struck."""
     return len(one.get("struck", ()))
 
 
@@ -92,12 +93,22 @@ def _ms(one: Figures, name: str) -> float | None:
     return us / 1000 if us else None
 
 
-POSTMARK: Final = Metric("PostMark", _is_postmark, lambda one: one["ops_per_s"])
-LATENCY: Final = Metric("latency", _is_increment, lambda one: _ms(one, "p50"), is_time=True)
-THROUGHPUT: Final = Metric("throughput", _is_increment, lambda one: one["ops_per_s"])
-COMMAND: Final = Metric("command", lambda one: one["workload"] == "command", lambda one: 1 / one["seconds"])
+def figure_of(one: Figures) -> float:
+    """Return the figure that a command has printed, or else its seconds, from its record or one of its runs."""
+    return float(one["metric"]["value"] if one.get("metric") else one["seconds"])
+
+
+def _speed_of(one: Figures) -> float:
+    figure = figure_of(one)
+    is_rate = one.get("metric") and not one["metric"]["less_is_better"]
+    return figure if is_rate or not figure else 1 / figure
+
+
+POSTMARK: Final = Metric("PostMark", "transactions/s", _is_postmark, lambda one: one["ops_per_s"])
+LATENCY: Final = Metric("latency", "ms", _is_increment, lambda one: _ms(one, "p50"), is_time=True)
+THROUGHPUT: Final = Metric("throughput", "updates/s", _is_increment, lambda one: one["ops_per_s"])
+COMMAND: Final = Metric("command", "seconds", lambda one: one["workload"] == "command", _speed_of)
 MEASURES: Final = (POSTMARK, LATENCY, THROUGHPUT)
-HEAD: Final = (*(measure.name for measure in MEASURES), "p99", "stall")
 
 
 class Cell(NamedTuple):
@@ -115,15 +126,18 @@ class FaultLevelTable:
     """A comparison of fault levels that were measured under the same conditions."""
 
     measures: ClassVar[Sequence[Metric]] = MEASURES
-    head: ClassVar[Sequence[str]] = HEAD
     _predicted_at: ClassVar[int] = 1
 
-    conditions: str
+    settings: tuple[str, ...]
+    """Phrases for all that the records share: machine, settings, job and build."""
+    versions: Figures
     without_postmark: str = ""
     """The reason why PostMark was not run, if known."""
     records: dict[tuple[Level, str, Metric], Figures] = field(default_factory=dict)
     missed: Sequence[str] = ()
     """Names of the runs that were skipped because the injected fault did not affect them."""
+    left_out: Sequence[str] = ()
+    """Descriptions of the records that have these settings, but another size than their column."""
     turns: dict[tuple[Level, str], Sequence[float]] = field(default_factory=dict)
     """Samples from measuring the healthy clusters in brief alternating bursts, by fault level and metric name.
 
@@ -137,6 +151,26 @@ class FaultLevelTable:
     disturbed_faults: set[str] = field(default_factory=set)
     plain_seconds: float | None = None
     """The time of a user's command in a plain directory."""
+
+    @property
+    def conditions(self) -> str:
+        """The settings in one line."""
+        return ", ".join(self.settings)
+
+    @property
+    def head(self) -> list[str]:
+        """The headings of the :meth:`cells`."""
+        return [*(measure.name for measure in MEASURES), "p99", "stall"]
+
+    @property
+    def lead(self) -> Metric:
+        """The metric that conclusions are drawn from."""
+        return next(filter(self.of, (COMMAND, POSTMARK)), THROUGHPUT)
+
+    @property
+    def why_no_speed(self) -> str:
+        """A sentence on why the rows must not be divided by each other, or "" if they may."""
+        return ""
 
     @property
     def levels(self) -> list[Level]:
@@ -156,15 +190,44 @@ class FaultLevelTable:
     def worst(self, level: Level, fault: str) -> Figures:
         """Return the record of a row in which the most servers were faulty."""
         found = (self.records.get((level, fault, one)) for one in self.measures)
-        return max(filter(None, found), key=_struck)
+        return max(filter(None, found), key=servers_struck)
 
     def state(self, level: Level, fault: str) -> str:
         """Return a row's label.  A user's cluster may have fewer dead servers than it tolerates."""
         one = self.worst(level, fault)
-        if not (level.cluster and one.get("struck")):
+        if not level.cluster:
             return level.state(fault)
         is_steady = len({len(run.get("silent", ())) for run in one["runs"]}) == 1
-        return f"{_struck(one)} {fault}" + " at times" * (not is_steady)
+        return state_of(one) + " at times" * (not is_steady)
+
+    def unit(self, measure: Metric) -> str:
+        """Return the unit of a column's :meth:`absolute` figures."""
+        return measure.unit
+
+    def is_less_better(self, measure: Metric) -> bool:
+        """Return whether a lower :meth:`absolute` figure is the better one."""
+        return measure.is_time
+
+    def absolute(self, level: Level, fault: str, measure: Metric) -> Ratio | None:
+        """Return a cell's figure in its unit, with its spread, or None if it was not measured."""
+        if fault == HEALTHY and (values := self.turns.get((level, measure.name))):
+            return ratio_of(values, [1] * len(values))
+        if (first := self.turns.get((self.levels[0], measure.name))) and (
+            share := self.estimate(level, fault, measure)
+        ):
+            scale = median(first)
+            return Ratio(scale * share.value, scale * share.low, scale * share.high, share.rounds)
+        if (value := self.value(level, fault, measure)) is None:
+            return None
+        each = self.runs(level, fault, measure) or [value]
+        return Ratio(value, min(each), max(each), len(each))
+
+    def absolute_texts(self, level: Level, fault: str, measure: Metric) -> tuple[str, str]:
+        """Format a cell's figure and its spread."""
+        if (found := self.absolute(level, fault, measure)) is None:
+            return "-", "-"
+        spread = f"{precise(found.low)}-{precise(found.high)}" if found.rounds > 1 else "-"
+        return precise(found.value) + "*" * self.is_disturbed(level, fault, measure), spread
 
     def value(self, level: Level, fault: str, measure: Metric) -> float | None:
         """Return a cell's absolute value, or None if it was not measured."""
@@ -195,15 +258,7 @@ class FaultLevelTable:
             return ratio_of(shares, list(islice(cycle(their_shares), len(shares))))
         if (*ours, measure) not in self.records or (*theirs, measure) not in self.records:
             return None
-        value, yardstick = (measure.value(self.records[*place, measure]) for place in (ours, theirs))
-        if value is None or not yardstick:
-            return None
-        one, other = self.runs(*ours, measure) or [value], self.runs(*theirs, measure) or [yardstick]
-        rounds = min(len(one), len(other))
-        if len(one) != len(other):  # The runs cannot be paired by round, so assume the widest possible spread.
-            one, other = [min(one), max(one)], [max(other), min(other)]
-        ratios = [value / yardstick, *(mine / its for mine, its in zip(one, other, strict=True))]
-        return Ratio(ratios[0], min(ratios), max(ratios), rounds)
+        return ratio_of_runs(self.records[*ours, measure], self.records[*theirs, measure], measure.value)
 
     def estimate(self, level: Level, fault: str, measure: Metric) -> Ratio | None:
         """Return the ratio of a cell to the lowest fault level's healthy result, or None if data is missing.
@@ -223,6 +278,11 @@ class FaultLevelTable:
         """Return a cell's value divided by the lowest fault level's healthy value, or None if data is missing."""
         found = self.estimate(level, fault, measure)
         return None if found is None else found.value
+
+    def is_uncertain(self, level: Level, fault: str, measure: Metric) -> bool:
+        """Return whether a cell has a share from which nothing may be concluded.  The first is 1 by definition."""
+        share = self.estimate(level, fault, measure)
+        return share is not None and not share.is_conclusive and (level, fault) != (self.levels[0], HEALTHY)
 
     def is_disturbed(self, level: Level, fault: str, measure: Metric) -> bool:
         """Return whether unrelated programs used too much CPU time in any measurement behind a cell."""
@@ -261,7 +321,7 @@ class FaultLevelTable:
 
     def headings(self) -> list[str]:
         """Return ``head``, with the prediction after the measured share if it was attempted."""
-        return self._with_prediction(list(self.head), "predicted")
+        return self._with_prediction(self.head, "predicted")
 
     def row(self, level: Level, fault: str) -> list[Cell]:
         """Return a row's cells, one for each of the :meth:`headings`."""
@@ -278,7 +338,7 @@ class FaultLevelTable:
         return cells
 
     def cells(self, level: Level, fault: str) -> list[Cell]:
-        """Return a row's cells, one for each column in ``HEAD``."""
+        """Return a row's cells, one for each column in :attr:`head`."""
         waits = (self.p99_ms(level, fault), self.stall_ms(level, fault))
         return [*(self._cell(level, fault, one) for one in MEASURES), *(Cell("", milliseconds(ms)) for ms in waits)]
 
@@ -290,21 +350,15 @@ class FaultLevelTable:
         mark = "*" * self.is_disturbed(level, fault, measure)
         if share is None:
             return Cell("", figure + mark)
-        text = (f"{share.value:.1f}x" if measure.is_time else f"{share.value:.0%}") + "?" * self._is_uncertain(share)
+        text = f"{share.value:.1f}x" if measure.is_time else f"{share.value:.0%}"
+        text += "?" * self.is_uncertain(level, fault, measure)
         return Cell(text, mark if self.turns and fault != HEALTHY else figure + mark)
-
-    def _is_uncertain(self, share: Ratio) -> bool:
-        """Return whether a ratio gets a question mark, because it varies too much or has too few rounds.
-
-        The number of rounds matters only if the healthy clusters were measured in brief alternating bursts (``turns``).
-        In other tables, the legend already notes if all values come from a single run.
-        """
-        return not share.is_steady or (bool(self.turns) and share.rounds < ROUNDS_MIN)
 
     def legend(self) -> list[str]:
         """Return the lines that explain the columns and how reliable their values are."""
         first = self.levels[0]
-        baseline = f"Percentages are relative to {first.name}, healthy. " if HEALTHY in self.faults(first) else ""
+        has_shares = HEALTHY in self.faults(first) and not self.why_no_speed
+        baseline = f"Percentages are relative to {first.name}, healthy. " if has_shares else ""
         return [f"{baseline}{self.conditions}.", *self._meanings(), *self._reliability()]
 
     def brief_legend(self) -> list[str] | None:
@@ -338,14 +392,16 @@ class FaultLevelTable:
 
     def _marks(self) -> list[str]:
         lines = prediction_legend(list(self.records.values()))
-        if any(self._is_uncertain(share) for key in self.records if (share := self.estimate(*key))):
-            lines.append(f"? Uncertain: there were too few runs, or this share varied by over {SPREAD_MAX:.0%}.")
+        if any(self.is_uncertain(*key) for key in self.records):
+            lines.append(UNCERTAIN)
         if any(self.is_disturbed(*key) for key in self.records):
             lines.append(DISTURBED)
         if gaps := self._gaps():
             lines.append(f"Dashes stand for runs that were left out or not made: {'; '.join(gaps)}.")
         if self.missed:
             lines.append(f"Runs left out, being too short for their fault to show: {'; '.join(self.missed)}.")
+        if self.left_out:
+            lines.append(f"Results left out, being unlike the others in their column: {'; '.join(self.left_out)}.")
         return lines
 
     def _gaps(self) -> list[str]:
@@ -385,54 +441,12 @@ class FaultLevelTable:
         return lines
 
 
-class _CommandTable(FaultLevelTable):
-    """A comparison of fault levels by the time that a user's command takes."""
-
-    measures, head = (COMMAND,), ("seconds", "spread", "speed", "lies", "round trips", "mount s", "servers s")
-    _predicted_at = 3
-    _COSTS: Final = "Mount s, servers s: processor seconds of the mount, and of all servers together."
-
-    def cells(self, level: Level, fault: str) -> list[Cell]:
-        one = self.records[level, fault, COMMAND]
-        each = sorted(run["seconds"] for run in one["runs"])
-        middle, low, high = (f"{its:,.{3 if its < 1 else 2}f}" for its in (one["seconds"], each[0], each[-1]))
-        spread, share = f"{low}-{high}" * (len(each) > 1), self._cell(level, fault, COMMAND).share
-        lies = f"{sum(run['lies'] for run in one['runs']):,}" * (fault == LYING)
-        marks = "*" * one["disturbed"] + "!" * bool(one.get("left_running"))
-        trips, *times = costs_of(one).values()
-        costs = ("" if trips is None else f"{trips:,.0f}", *("" if its is None else f"{its:,.2f}" for its in times))
-        return [Cell("", text or "-") for text in (middle + marks, spread, share, lies, *costs)]
-
-    def brief_legend(self) -> list[str]:
-        return [f"{self.conditions}.", *self._plain(), "", self._COSTS, *self._marks()]
-
-    def _plain(self) -> list[str]:
-        if (seconds := self.plain_seconds) is None:
-            return []
-        return [f"In a plain directory, the command takes {seconds:,.{3 if seconds < 1 else 2}f} seconds."]
-
-    def _meanings(self) -> list[str]:
-        return [
-            "Spread: the fastest and the slowest run. A speed of 50% means twice the time.",
-            "A fault lasts throughout a run. Lies: the replicas' false replies in all runs, and while setting them up.",
-            self._COSTS,
-            "Round trips: the requests that the replicas got in a run, divided by the size of a quorum.",
-            *self._plain(),
-        ]
-
-
 def prediction_legend(records: Sequence[Figures]) -> list[str]:
     """Return the lines that explain the predicted shares, and why any are missing."""
     lines = ["Predicted: not measured. The speed with a machine for each server, +- its error."]
     reasons = dict.fromkeys(filter(None, (one.get("not_predicted") for one in records)))
     lines += [f"A prediction is missing because {plain(reason)}." for reason in reasons]
     return lines if any("predicted_share" in one for one in records) else []
-
-
-def costs_of(one: Figures) -> dict[str, float | None]:
-    """Return the round trips and the processor seconds of a command's run."""
-    times = {"mount_cpu_s": one["client_cpu_us_per_op"], "servers_cpu_s": one["server_cpu_us_per_op"]}
-    return {"round_trips": one["round_trips_per_op"]} | {name: us and us / 1e6 for name, us in times.items()}
 
 
 def counted(number: int, thing: str) -> str:
@@ -445,6 +459,11 @@ def rounded(value: float) -> str:
     return f"{value:,.{0 if value >= 10 else 1 if value >= 1 else 2}f}"
 
 
+def precise(value: float) -> str:
+    """Format a number with at least three significant digits."""
+    return f"{value:,.{max(0, 2 - math.floor(math.log10(abs(value) or 1)))}f}"
+
+
 def milliseconds(value: float | None) -> str:
     """Format a time in milliseconds, or a dash for None."""
     return "-" if value is None else f"{rounded(value)} ms"
@@ -453,147 +472,6 @@ def milliseconds(value: float | None) -> str:
 def percent_range(low: float, high: float) -> str:
     """Format two fractions as a range such as "80% to 95%", or as one percentage if they round to the same."""
     return " to ".join(dict.fromkeys((f"{low:.0%}", f"{high:.0%}")))
-
-
-def tables(documents: Sequence[Figures]) -> list[FaultLevelTable]:
-    """Return one fault-level table per set of measurement conditions, largest first.
-
-    If two records belong in the same cell, the later one wins.
-    """
-    groups: dict[str, list[tuple[Figures, Figures]]] = {}
-    for document, one in _candidates(documents):
-        # A user's clusters share a table whatever their settings, which then go into the names of the rows.
-        groups.setdefault(_conditions(document, one, () if one.get("cluster") else _settings(one)), []).append(
-            (document, one)
-        )
-    found = []
-    for group in groups.values():
-        alike = set.intersection(*(set(_settings(one)) for _, one in group))
-        kind = _CommandTable if COMMAND.takes(group[0][1]) else FaultLevelTable
-        table = kind(_conditions(*group[0], alike), group[-1][0].get("without_postmark") or "")
-        table.missed = list(dict.fromkeys(turn for document, _ in group for turn in document.get("missed", ())))
-        table.plain_seconds = group[-1][0].get("plain_seconds")
-        planned = {clients for document, _ in group for clients in document.get("loads", ())}
-        short, names = _short_names({_level(one) for _, one in group}), {}
-        for measure in table.measures:
-            for one in _comparable([one for _, one in group if measure.takes(one)], measure, planned):
-                level, own = short[_level(one)], [each for each in _settings(one) if each not in alike]
-                if 0 < _struck(one) < max(_struck(other) for _, other in group if _level(other) == _level(one)):
-                    own += [f"{_struck(one)} down"] * bool(level.cluster)  # A level has only one row for dead servers.
-                names[_level(one)] = level._replace(cluster=", ".join([plain(level.cluster), *own]))
-                table.records[names[_level(one)], fault_of(one), measure] = one
-        shown = {id(one) for one in table.records.values()}
-        _add_turns(table, [document.get("turns") for document, one in group if id(one) in shown], names)
-        table.projected = _projections(table.of(THROUGHPUT))
-        found.append(table)
-    return sorted((table for table in found if table.records), key=lambda table: -len(table.records))
-
-
-def _projections(records: Sequence[Figures]) -> dict[Level, Sequence[float]]:
-    """Return each run's projected throughput by level, for the healthy temporary clusters with the most clients.
-
-    Single servers are left out, since the clients limit them.  Return nothing unless there are levels to compare.
-    """
-    ours = [one for one in records if _is_increment(one) and fault_of(one) == HEALTHY and not one.get("cluster")]
-    most = max([2, *(one["clients"] for one in ours)])
-    found = {
-        _level(one): rates
-        for one in ours
-        if one["clients"] == most and _level(one).n > 1
-        if all(rates := [run.get("projected_ops_per_s") for run in one["runs"]])
-    }
-    rounds = min(map(len, found.values()), default=0)
-    return {level: rates[:rounds] for level, rates in found.items()} if len(found) > 1 else {}
-
-
-def _short_names(levels: set[Level]) -> dict[Level, Level]:
-    """Map each level to a copy whose cluster path is cut to its last component, unless that would be ambiguous."""
-    paths = {level.cluster for level in levels}
-    are_unlike = len({PurePath(path).name for path in paths}) == len(paths)
-    return {level: level._replace(cluster=PurePath(level.cluster).name) if are_unlike else level for level in levels}
-
-
-def _add_turns(table: FaultLevelTable, of_records: Sequence[Figures | None], names: Mapping[Level, Level]) -> None:
-    """Add the samples from time slices to a table, if all its results come from the same comparison."""
-    turns = next(filter(None, reversed(of_records)), None)
-    if turns is None:
-        return
-    is_one_comparison = all(other == turns for other in of_records)
-    table.are_turns_disturbed = turns["disturbed"]
-    for series in turns["series"]:
-        if _level(series) not in names:
-            continue
-        if is_one_comparison and any(one.name == series["measure"] and table.of(one) for one in MEASURES):
-            table.turns[names[_level(series)], series["measure"]] = series["values"]
-    for fault, its in turns.get("faults", {}).items():
-        healthy = {one["measure"]: one["values"] for one in its["series"] if one["fault"] == HEALTHY}
-        for series in its["series"]:
-            level, name = _level(series), series["measure"]
-            if series["fault"] == fault and (level, name) in table.turns:
-                table.fault_turns[level, fault, name] = list(map(truediv, series["values"], healthy[name]))
-        if its["disturbed"]:
-            table.disturbed_faults.add(fault)
-
-
-def _candidates(documents: Sequence[Figures]) -> Iterable[tuple[Figures, Figures]]:
-    """Yield the (result file, result record) pairs that may appear in the table of fault levels, oldest first.
-
-    Use the results of the Q/U paper's benchmarks from ``qunfs bench compare`` only if no file has dedicated fault-level
-    results, as with output from older releases.
-    """
-    has_levels = any(one["workload"] == "levels" or "levels" in one for one in documents)
-    for document in sorted(documents, key=lambda one: str(one["finished"])):
-        is_besides = has_levels and "quick" in document and document["workload"] != "levels"
-        for one in document.get("levels", ()) if is_besides else document["results"]:
-            if one["b"] is not None and one["ops_per_s"] is not None and fault_of(one) in SHOWN_FAULTS:
-                yield document, one
-
-
-def _level(one: Figures) -> Level:
-    b, t = one["b"], one["b"] if one["t"] is None else one["t"]
-    return Level(b, t, one["n"] or 3 * t + 2 * b + 1, one.get("cluster") or "")
-
-
-def _settings(one: Figures) -> tuple[str, str]:
-    durability = {"sync": "with fsync", "async": "without fsync"}.get(one["durability"], "durability unknown")
-    if one.get("in_memory"):
-        durability = "in memory"
-    return durability, f"{one.get('contents') or 'local'} contents"
-
-
-def _conditions(document: Figures, one: Figures, settings: Container[str]) -> str:
-    """Describe the conditions that two records must share to be comparable: machine, fsync, contents and network."""
-    machine = document.get("machine", {})
-    where = f"{machine.get('processors', '?')} processors ({machine.get('processor') or 'unknown'})"
-    parts = [
-        "Your own clusters" if one.get("cluster") else f"All servers and clients share {where}",
-        *(each for each in _settings(one) if each in settings),
-    ]
-    if one.get("delay_ms"):
-        parts.append(f"{one['delay_ms']:g} ms of delay")
-    if not one.get("cluster") and one.get("unix_connections") == 0:
-        parts.append("over TCP")
-    typed = {"mount_options": "mounted with", "config": "with PostMark's", "run": "running", "prepare": "after"}
-    return ", ".join(parts + [f'{words} "{plain(one[name])}"' for name, words in typed.items() if one.get(name)])
-
-
-def _comparable(records: Sequence[Figures], measure: Metric, planned: set[int]) -> list[Figures]:
-    """Return the records of the workload size that fills the most cells of a metric's column.
-
-    If several client counts were measured or ``planned``, never use the smallest for throughput or the largest for
-    latency.  Otherwise one skipped run could fill a column with the other column's records.
-    """
-    loads = planned | {one["clients"] for one in records}
-    if measure is not POSTMARK and len(loads) > 1:
-        records = [one for one in records if one["clients"] != (max(loads) if measure.is_time else min(loads))]
-
-    def size(one: Figures) -> tuple[Any, ...]:
-        names = ("clients", "variant", "files", "transactions", "kernel_timeout_s")
-        return (*map(one.get, names), is_bundled(one))
-
-    cells = Counter(its for its, _, _ in dict.fromkeys((size(one), _level(one), fault_of(one)) for one in records))
-    best = max(cells, key=lambda its: (cells[its], -its[0] if measure.is_time else its[0]), default=None)
-    return [one for one in records if size(one) == best]
 
 
 def rows(table: FaultLevelTable) -> list[list[str]]:

@@ -3,19 +3,22 @@
 import re
 from collections.abc import Sequence
 
-from qunfs.bench.report import added_time, conclusions, levels, projection
+from qunfs.bench.report import added_time, conclusions, levels, overview, projection, selection
 
 
 def markdown(documents: Sequence[levels.Figures]) -> str:
     """Return the tables with their legends, each followed by its added times and its projection."""
     blocks = []
-    for table in levels.tables(documents):
+    tables = selection.tables(documents)
+    for table in tables:
         blocks += [_table(levels.rows(table)), _escaped("\n".join(table.legend() + conclusions.warnings(table)))]
         if added := added_time.rows(table):
             blocks += [f"### {added_time.TITLE}", _table(added), _escaped("\n".join(added_time.legend()))]
         if table.projected:
             notes = _escaped("\n".join((projection.sentence(table), *projection.legend(table))))
             blocks += [f"### {projection.TITLE}", _table(projection.rows(table)), notes]
+    if variants := overview.variants(tables):
+        blocks += [f"### {overview.TITLE}", _table(overview.rows(variants))]
     return "\n\n".join(blocks)
 
 

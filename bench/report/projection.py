@@ -4,7 +4,7 @@ from statistics import median
 from typing import Final
 
 from qunfs.bench.harness.result_format import HEALTHY
-from qunfs.bench.harness.rounds import Ratio, ratio_of
+from qunfs.bench.harness.rounds import ROUNDS_MIN, Ratio, ratio_of
 from qunfs.bench.report import published_results
 from qunfs.bench.report.levels import (
     DISTURBED,
@@ -61,7 +61,9 @@ def legend(table: FaultLevelTable) -> list[str]:
 def sentence(table: FaultLevelTable) -> str:
     """Return a summary of the projected throughput at the highest level, with the Q/U paper's result."""
     (first, _), *_, (last, share) = shares(table).items()
-    if not share.is_steady:
+    if share.rounds < ROUNDS_MIN:
+        return f"There are too few runs to trust the projection (each level needs {ROUNDS_MIN}; raise --repeat)."
+    if not share.is_conclusive:
         return f"The runs differ too much for a projection ({percent_range(share.low, share.high)} at {last.name})."
     source = "this projection" + ", from a disturbed run" * is_disturbed(table)
     return (

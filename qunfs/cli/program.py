@@ -69,8 +69,10 @@ class _HelpByTaskGroup(TyperGroup):
     def format_commands(self, ctx: "Context", formatter: "HelpFormatter") -> None:
         shown = {name: command for name, command in self.commands.items() if not command.hidden}
         width = max(map(len, shown))  # One width aligns the summaries across sections.
-        sections = _TASKS if ctx.parent is None else {"Commands": tuple(shown)}
-        for heading, names in sections.items():
+        sections: dict[str, list[str]] = {}
+        for name, command in shown.items():
+            sections.setdefault(getattr(command, "rich_help_panel", None) or "Commands", []).append(name)
+        for heading, names in (_TASKS if ctx.parent is None else sections).items():
             rows = [(name.ljust(width), shown[name].get_short_help_str(sys.maxsize)) for name in names if name in shown]
             if rows:
                 with formatter.section(heading):

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from qunfs.bench.harness.result_format import document, save
-from qunfs.bench.report import conclusions, levels
+from qunfs.bench.report import conclusions, selection
 from qunfs.bench.report.published_results import NFS_US, POSTMARK_PER_S
 from qunfs.bench.system import processes_of
 from qunfs.bench.workloads.attack.attacked_client import CorrectClientWorkload
@@ -240,7 +240,7 @@ def test_the_cost_of_faults_is_told_in_the_words_of_the_report(tmp_path):
     save(made, tmp_path / "levels.json")
     top = checkout(tmp_path / "top", "levels")
     assert build_figures(tmp_path, "--root", top).returncode == 0
-    assert conclusions.sentences(levels.tables([made])[0])[-1] in (top / "README.md").read_text()
+    assert conclusions.sentences(selection.tables([made])[0])[-1] in (top / "README.md").read_text()
 
 
 def test_reading_is_shown_beside_both_peers_with_the_stale_opens_that_were_counted(tmp_path):

@@ -2,7 +2,7 @@
 
 from qunfs.bench.commands import report
 from qunfs.bench.harness.result_format import document
-from qunfs.bench.report import levels
+from qunfs.bench.report import selection
 from qunfs.bench.report.html_page import page
 from tests.support.bench_results import record
 
@@ -42,7 +42,7 @@ def fault_turns(disturbed=False):
 
 
 def table_of(records, **more):
-    (table,) = levels.tables([document("levels", records, **more)])
+    (table,) = selection.tables([document("levels", records, **more)])
     return table
 
 

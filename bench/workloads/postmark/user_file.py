@@ -3,18 +3,25 @@
 import codecs
 import re
 import subprocess
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from qunfs.base.formatting import plain
 from qunfs.bench.workloads.postmark.postmark import TRANSACTIONS_MIN, find_program
 from qunfs.protocol.model.errors import LocalError
 
 _BYTES_MAX: Final = 1 << 16
 _LEFT_OUT: Final = ("set location", "set report", "show", "help")
 """Lines that do not describe the workload.  The benchmark needs its own location, and the verbose report."""
-_MISREAD: Final = re.compile(r"(?![-+]?\d{1,10}$).*\d.*|[kmgt](i?b)?", re.IGNORECASE)
-"""Matches a unit, or a number that PostMark would silently cut off at its first other character."""
+_NUMBER: Final = r" [-+]?[0-9]{1,10}"
+_SETTING: Final = re.compile(
+    rf"set ((number|seed|transactions|subdirectories|read|write|bias read|bias create|size({_NUMBER})?){_NUMBER}"
+    "|buffering (true|false))"
+)
+"""Matches what PostMark reads as it is written.  It silently cuts a name or a number off at any other character."""
+_LINE_BYTES_MAX: Final = 250
 _NUMBER_MAX: Final = 2**31 - 1
 
 
@@ -25,11 +32,18 @@ class UserFile(NamedTuple):
     size: tuple[int, int]
 
 
+class _Reply(NamedTuple):
+    """What PostMark says about a line, and the configuration that it shows afterwards."""
+
+    complaint: str
+    shown: str
+
+
 def read(path: Path) -> UserFile:
     """Return what a file sets before its run.  Raises LocalError with the first line that PostMark rejects."""
-    require_plain_numbers(path)
+    data = _bytes_of(path)
     settings, has_run = dict[int, str](), False
-    for number, line in _lines(path):
+    for number, line in _lines(data):
         if (verb := line.partition(" ")[0]) == "run" and has_run:
             raise LocalError(f"{path}, line {number}: a second run; give each run its own file, or use --repeat")
         has_run |= verb == "run"
@@ -37,39 +51,66 @@ def read(path: Path) -> UserFile:
             if verb != "set":
                 raise LocalError(f'{path}, line {number}: {line[:60]!r} is no "set" command; replace or remove it')
             settings[number] = line
-    script = "".join(f"{line}\n" for line in (*settings.values(), "show", "quit")).encode()
-    ended = subprocess.run([find_program()], input=script, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, cwd="/")
-    _, *replies = (output := ended.stdout.decode(errors="replace")).split("pm>")
-    for (number, line), reply in zip(settings.items(), replies, strict=False):
-        if reply.strip():
-            raise LocalError(f"{path}, line {number}: PostMark rejects {line[:60]!r} ({reply.strip()}); correct it")
-    shown = re.search(r"number of files is (\d+)\nTransactions: (\d+)", output)
+    if difference := _check(path, data, settings):
+        print(plain(f"warning: {difference}; it is applied here as it is written"), file=sys.stderr)
+    *_, configuration = _replies([b"#", *map(str.encode, settings.values())])
+    shown = re.search(r"number of files is (\d+)\nTransactions: (\d+)", configuration.shown)
     if shown is None or int(shown[2]) < TRANSACTIONS_MIN:
         raise LocalError(f"{path}: PostMark needs at least one file and {TRANSACTIONS_MIN} transactions")
     return UserFile([*settings.values()], (int(shown[1]), int(shown[2])))
 
 
 def require_plain_numbers(path: Path) -> None:
-    """Raise LocalError with the first line whose number PostMark would misread, such as "1k" or "1,000"."""
-    for number, line in _lines(path):
-        if line.startswith("set ") and not line.startswith(_LEFT_OUT):
-            words = line.split()[2:]
-            numbers = [int(word) for word in words if re.fullmatch(r"[-+]?\d{1,10}", word)]
-            has_too_many = len(numbers) > (2 if line.startswith("set size") else 1)
-            if any(map(_MISREAD.fullmatch, words)) or has_too_many or any(abs(one) > _NUMBER_MAX for one in numbers):
-                remedy = f"write whole numbers up to {_NUMBER_MAX}, without units or separators"
-                raise LocalError(f"{path}, line {number}: PostMark would misread {line[:60]!r}; {remedy}")
+    """Raise LocalError with the first setting that PostMark would misread or ignore, if it were given the file."""
+    data = _bytes_of(path)
+    settings = {
+        number: line for number, line in _lines(data) if line.startswith("set") and not line.startswith(_LEFT_OUT)
+    }
+    if difference := _check(path, data, settings):
+        raise LocalError(f"{difference}; write it as ASCII with single spaces, no indentation, comment or CR")
 
 
-def _lines(path: Path) -> Iterator[tuple[int, str]]:
+def _check(path: Path, data: bytes, settings: Mapping[int, str]) -> str | None:
+    """Name the first of these tidied lines that has another effect as it stands in the file, if any.
+
+    Raises LocalError for a line that is wrong even when it is tidy.
+    """
+    for number, line in settings.items():
+        values = [int(word) for word in re.findall(_NUMBER, line)]
+        if not _SETTING.fullmatch(line) or values != sorted(values) or any(abs(one) > _NUMBER_MAX for one in values):
+            remedy = f"write a setting's name, then true, false or rising numbers up to {_NUMBER_MAX} in plain digits"
+            raise LocalError(f"{path}, line {number}: PostMark would misread {line[:60]!r}; {remedy}")
+    in_file = dict(enumerate(data.split(b"\n"), 1))
+    # PostMark ignores a setting that does not begin so, and no other command may run here.
+    raw = [in_file[number] if in_file.get(number, b"").startswith(b"set ") else b"#" for number in settings]
+    replies = zip(settings.items(), _replies(map(str.encode, settings.values())), _replies(raw), strict=False)
+    differences = []
+    for (number, line), tidied, untidied in replies:
+        if tidied.complaint:
+            raise LocalError(f"{path}, line {number}: PostMark rejects {line[:60]!r} ({tidied.complaint}); correct it")
+        if tidied.shown != untidied.shown:
+            differences.append(f"{path}, line {number}: PostMark itself would not read this as {line!r}")
+    return next(iter(differences), None)
+
+
+def _replies(lines: Iterable[bytes]) -> list[_Reply]:
+    """Give the lines to PostMark, and return its reply to each."""
+    script = b"".join(line[:_LINE_BYTES_MAX] + b"\nshow\n" for line in lines) + b"quit\n"
+    ended = subprocess.run([find_program()], input=script, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, cwd="/")
+    _, *replies = ended.stdout.decode(errors="replace").split("pm>")
+    return [_Reply(complaint.strip(), shown) for complaint, shown in zip(replies[::2], replies[1::2], strict=False)]
+
+
+def _lines(data: bytes) -> Iterator[tuple[int, str]]:
     """Yield the lines up to "quit" with their numbers, without comments."""
-    for number, text in enumerate(_text_of(path).splitlines(), 1):
+    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    for number, text in enumerate(data.decode("utf-16" if is_wide else "utf-8-sig", "replace").splitlines(), 1):
         if (line := " ".join(text.partition("#")[0].split())).partition(" ")[0] == "quit":
             return
         yield number, line
 
 
-def _text_of(path: Path) -> str:
+def _bytes_of(path: Path) -> bytes:
     try:
         with path.open("rb") as file:
             data = file.read(_BYTES_MAX + 1)
@@ -77,5 +118,4 @@ def _text_of(path: Path) -> str:
         raise LocalError(f"{path}: {error.strerror}; name a PostMark file") from error
     if not data.strip() or len(data) > _BYTES_MAX:
         raise LocalError(f"{path}: it is empty, or larger than {_BYTES_MAX >> 10} KiB; name a PostMark file")
-    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return data.decode("utf-16" if is_wide else "utf-8-sig", "replace")
+    return data

@@ -4,9 +4,11 @@ import csv
 import json
 import signal
 import subprocess
+import time
 
 import pytest
 
+from qunfs.admin.health.replicas import identity_of
 from qunfs.host import mounts, processes
 from tests.bench.commands.commands import bench, result
 from tests.bench.commands.commands import place as place
@@ -67,6 +69,19 @@ def test_unlike_clusters_share_a_table_that_counts_their_dead_servers(place, tmp
     rows = rows_in(out := tmp_path / "bench-results")
     assert [(row["servers_down"], float(row["share_of_first"]) > 0) for row in rows] == [("0", True), ("1", True)]
     assert [one["struck"] for one in json.loads((out / "levels.json").read_text())["results"]] == [[], [2]]
+
+
+def test_a_liar_that_is_proven_during_the_runs_is_in_the_results(place, tmp_path):
+    with running(tmp_path / "c", b=0, t=1) as cluster:
+        now = int(time.time())
+        proof = {"server": 1, "incarnation": 0, "count": 1, "first": now, "last": now, "evidence": "wrong-answer"}
+        proof |= {"identity": identity_of(cluster, 1), "text": "1 answer differed", "told_by": "/mnt"}
+        (tmp_path / "proof").write_text(json.dumps(proof))
+        command = "touch f; cp $OLDPWD/proof $OLDPWD/c/run/proof-1.json"
+        result("compare", "--cluster", "c", "--repeat", 1, "--run", command, "--in", place, cwd=tmp_path)
+    (row,) = rows_in(out := tmp_path / "bench-results")
+    assert (row["fault"], row["servers_lying"]) == ("lying", "1")
+    assert [one["code"] for one in json.loads((out / "levels.json").read_text())["problems"]] == ["SERVER_LIES"]
 
 
 @pytest.mark.parametrize(

@@ -35,7 +35,7 @@ def test_the_prediction_stands_beside_the_measured_share_everywhere():
     assert [table.share(level, "healthy", levels.POSTMARK) for level in table.levels] == [1, 0.5, 0.375]
     assert [table.predicted(level, "healthy") for level in table.levels] == [(1, 0), (0.8, 0.12), (0.5, 0.1)]
     assert [row["predicted_share"] for row in rows] == ["1", "0.8", "", "", "0.5", "", ""]
-    assert [line.y for line in level_plot.measured(table)[0].lines if line.projected] == [[1, 0.8, 0.5]]
+    assert [line.y for line in level_plot.measured(table)[0].lines if line.projected] == [[400, 320, 200]]
     assert len({len(row) for row in levels.rows(table)}) == 1
 
 

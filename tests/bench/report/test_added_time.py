@@ -10,7 +10,6 @@ from qunfs.bench.harness.result_format import document
 from qunfs.bench.harness.targets import set_level_shares
 from qunfs.bench.report import added_time, csv_export
 from qunfs.bench.report.markdown import markdown
-from qunfs.cli import output
 from tests.support.comparisons import both_views, measured, table_of
 
 pytestmark = pytest.mark.quick
@@ -64,14 +63,13 @@ def test_one_level_has_no_added_time():
     assert added_time.rows(table_of(records)) == []
 
 
-def test_the_shares_and_times_stay_together_in_80_columns(capsys, monkeypatch):
-    monkeypatch.setattr(output, "PLAIN_WIDTH", 80)
+def test_the_shares_and_times_stay_together_in_80_columns(capsys):
     records = finished(three_levels())
     columns = [*leading_columns(records), *COLUMNS[4:]]
     ResultWriter(None).finish(document("postmark", records), columns, BenchmarkProgress())
     lines = capsys.readouterr().out.split("\n\n")[0].splitlines()
     assert max(map(len, lines)) <= 80
-    assert "250 0.50 2.0 0.80 +-0.10 0.25 1.0" in " ".join(" ".join(lines).split())
+    assert "250 0.50? 2.0 0.80 +-0.10 0.25 1.0" in " ".join(" ".join(lines).split())
 
 
 def test_both_csv_files_have_the_times():
@@ -82,7 +80,7 @@ def test_both_csv_files_have_the_times():
 
 def test_the_report_derives_the_times_from_results_that_lack_them(capsys):
     made = document("postmark", three_levels())
-    row = ["b=1", "50%", "2.0", "80% +-10", "0.25", "1.0"]
+    row = ["b=1", "50%?", "2.0", "80% +-10", "0.25", "1.0"]
     terminal, page = both_views(capsys, made)
     assert " ".join(row) in terminal
     assert "</td><td>".join(row) in page

@@ -9,7 +9,7 @@ from qunfs.bench.harness.result_format import document
 from qunfs.bench.harness.rounds import PARTS, ratio_of
 from qunfs.bench.levels import interleaved_comparison
 from qunfs.bench.levels.turn_client import PostmarkReplay
-from qunfs.bench.report import conclusions, html_page, level_plot, levels, projection
+from qunfs.bench.report import conclusions, html_page, level_plot, levels, projection, selection
 from qunfs.bench.report.markdown import markdown
 from qunfs.bench.workloads.attack.attacking import joined
 from qunfs.bench.workloads.postmark import postmark_trace
@@ -104,7 +104,7 @@ def test_a_fault_is_disturbed_if_its_healthy_run_was_and_a_single_run_has_no_err
 
 def test_turns_are_not_compared_with_a_level_that_took_no_part():
     later = document("postmark", [measured("postmark", 3, "healthy", 40)])
-    (table,) = levels.tables([document("levels", comparison(), turns=turns()), later])
+    (table,) = selection.tables([document("levels", comparison(), turns=turns()), later])
     assert [table.share(level, "healthy", levels.POSTMARK) for level in table.levels] == [1, 0.5, 0.375, 0.1]
 
 
@@ -145,9 +145,9 @@ def test_the_projection_is_labelled_and_stands_beside_the_paper(capsys, monkeypa
     made = document("levels", projected())
     for view in (*both_views(capsys, made), markdown([made])):
         assert all(share in view.partition(projection.TITLE)[2] for share in ("75%", "64%"))
-    (panel,) = level_plot.projected(levels.tables([made])[0])
+    (panel,) = level_plot.projected(selection.tables([made])[0])
     ours, theirs = (line for line in panel.lines if line.x)
-    assert (ours.projected, ours.x, ours.y, theirs.y) == (True, [0, 1, 4], [1, 0.9, 0.75], [1, 0.64])
+    assert (ours.projected, ours.x, ours.y, theirs.y) == (True, [0, 1, 4], [2000, 1800, 1500], [2000, 1280])
 
 
 @pytest.mark.parametrize("disturbed", [True, False])

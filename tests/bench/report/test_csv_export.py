@@ -46,7 +46,7 @@ def test_the_table_of_levels_has_values_and_shares():
 def test_a_row_counts_the_servers_that_were_down_and_names_unlike_settings():
     second = measured("postmark", 2, "dead", 5, cluster="/b", struck=[7], contents="replicated")
     text = markdown([document("levels", [measured("postmark", 1, "healthy", 10, cluster="/a"), second])])
-    assert "| b=2 (b, replicated contents) | 11 | 2 dead or lying | 1 dead | 50% (5.0/s) |" in text
+    assert "| b=2 (b, replicated contents) | 11 | 2 dead or lying | 1 dead | 50%? (5.0/s) |" in text
 
 
 def test_no_number_of_dead_servers_hides_another_and_each_run_has_its_own():

@@ -16,7 +16,7 @@ from qunfs.bench.harness.runs import MeasurementInterval, ResourceSample, Timing
 from qunfs.bench.harness.servers import ServerSample
 from qunfs.bench.levels import fault_run_scheduler, faulty_mounts
 from qunfs.bench.levels.faults import FaultHadNoEffect
-from qunfs.bench.report import conclusions, html_page, levels, plots
+from qunfs.bench.report import conclusions, html_page, levels, plots, selection
 from qunfs.bench.report.html_page import page
 from qunfs.bench.workloads.postmark import postmark_trace, transaction_latency
 from qunfs.protocol.model.errors import LocalError
@@ -40,7 +40,7 @@ def test_each_level_has_its_shares_of_the_first_under_each_fault():
         ["b=0", "1", "nothing", "healthy"],
         ["b=1", "6", "1 dead or lying", "healthy"],
     ]
-    assert rows[-1][3:] == ["2 lying", "20% (80/s)", "5.0x (2.5 ms)", "20% (1,600/s)", "38 ms", "140 ms"]
+    assert rows[-1][3:] == ["2 lying", "20%? (80/s)", "5.0x? (2.5 ms)", "20%? (1,600/s)", "38 ms", "140 ms"]
 
 
 def test_the_sentences_say_what_a_level_costs_with_and_without_liars():
@@ -125,16 +125,26 @@ def test_direct_calls_never_pass_for_postmark():
 
 
 @pytest.mark.parametrize(
-    "other", [{"durability": "async"}, {"contents": "replicated"}, {"delay_ms": 2}, {"cluster": "/c"}]
+    "other",
+    [
+        {"durability": "async"},
+        {"contents": "replicated"},
+        {"delay_ms": 2},
+        {"cluster": "/c"},
+        {"mounts": 2},
+        {"mount_options": "nocto"},
+        {"file_system": "xfs"},
+    ],
 )
 def test_no_share_is_taken_across_conditions(other):
     made = document("levels", [measured("postmark", 0, "healthy", 9), measured("postmark", 1, "healthy", 3, **other)])
-    assert [len(table.levels) for table in levels.tables([made])] == [1, 1]
+    assert [len(table.levels) for table in selection.tables([made])] == [1, 1]
 
 
 def test_no_share_is_taken_across_sizes():
     table = table_of([*comparison(), measured("postmark", 2, "healthy", 9, files=5000)])
     assert table.share(table.levels[2], "healthy", levels.POSTMARK) == 150 / 400
+    assert any("files 5000" in line for line in table.legend())
 
 
 def test_clusters_are_joined_in_one_table_and_none_hides_another():
@@ -142,11 +152,11 @@ def test_clusters_are_joined_in_one_table_and_none_hides_another():
         document("levels", [measured("postmark", b, "healthy", per_s, cluster=path)])
         for b, per_s, path in ((1, 90, "/near/c"), (1, 45, "/far/c"), (0, 180, "/one"))
     ]
-    (table,) = levels.tables(documents)
+    (table,) = selection.tables(documents)
     assert [(row[0], row[4]) for row in levels.rows(table)[1:]] == [
         ("b=0 (/one)", "100% (180/s)"),
-        ("b=1 (/far/c)", "25% (45/s)"),
-        ("b=1 (/near/c)", "50% (90/s)"),
+        ("b=1 (/far/c)", "25%? (45/s)"),
+        ("b=1 (/near/c)", "50%? (90/s)"),
     ]
 
 
@@ -154,7 +164,7 @@ def test_the_papers_benchmarks_stay_out_of_the_table():
     others = document("counter", [record("counter", 0), record("counter", 1)], quick=True)
     whole = {**others, "workload": "compare", "levels": comparison()}
     for documents in ([others, document("levels", comparison(), quick=True)], [whole]):
-        assert [len(table.records) for table in levels.tables(documents)] == [len(comparison())]
+        assert [len(table.records) for table in selection.tables(documents)] == [len(comparison())]
 
 
 @pytest.mark.parametrize(
@@ -181,7 +191,7 @@ def test_a_damaged_file_is_named(tmp_path, spoil):
 
 @pytest.mark.quick
 def test_results_of_the_last_release_make_a_table():
-    (table,) = levels.tables(read_all(RELEASED))
+    (table,) = selection.tables(read_all(RELEASED))
     assert [row[0] for row in levels.rows(table)[1:]] == ["b=0", "b=1"]
     assert "without fsync" in table.conditions
     assert len(conclusions.sentences(table)) == 3

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from qunfs.bench.levels.user_command import UserCommand
-from qunfs.bench.workloads.postmark.user_file import read
+from qunfs.bench.workloads.postmark.user_file import read, require_plain_numbers
 from qunfs.protocol.model.errors import LocalError
 from tests.support.commands import here
 from tests.support.programs import needs
@@ -41,6 +41,10 @@ def test_a_wrong_line_is_named(tmp_path, line):
         "read 4 KB",
         "transactions 1e6",
         "seed 1.5",
+        "read 4 kilobytes",
+        "transactions=20,000",
+        "numberx 4",
+        "size 300 100",
     ],
 )
 def test_a_number_that_postmark_would_misread_is_refused(tmp_path, setting):
@@ -49,6 +53,15 @@ def test_a_number_that_postmark_would_misread_is_refused(tmp_path, setting):
         read(path)
     with pytest.raises(LocalError, match="line 3:"):
         UserCommand(f"cd . && postmark '{path}'>out", "", tmp_path, [])
+
+
+@pytest.mark.parametrize("line", ["  set number 500", "set size 100\t20000", "set buffering false\r", "set  seed 4"])
+def test_a_line_that_postmark_reads_otherwise_is_named(tmp_path, capsys, line):
+    (path := tmp_path / "f").write_text(f"set number 20 # few\nset transactions  40\r\n{line}\nrun\n")
+    assert read(path).settings[-1] == " ".join(line.split())
+    assert "line 3:" in capsys.readouterr().err
+    with pytest.raises(LocalError, match="line 3:"):
+        require_plain_numbers(path)
 
 
 @pytest.mark.parametrize("line", ["set seed 2147483647", "set size 1000 2000000000", "set number +100"])
