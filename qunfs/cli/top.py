@@ -21,8 +21,8 @@ def top(
     """Show the activity of replicas and mounts live.
 
     This shows per-second rates for each replica and for each mount on this machine, and the mean time that a mount
-    takes for a request from the kernel.  On a terminal, the tables are refreshed until you press q.  With -n, or in a
-    pipe, they are printed one after another.
+    takes for a request from the kernel.  It also counts the wrong answers that these mounts have outvoted.  On a
+    terminal, the tables are refreshed until you press q.  With -n, or in a pipe, they are printed one after another.
 
     \b
     Example:

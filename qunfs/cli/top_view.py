@@ -8,7 +8,8 @@ import sys
 import termios
 import time
 import tty
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple
 
@@ -28,6 +29,7 @@ from qunfs.client.driver.client import QuClient
 from qunfs.daemons.client_process import RECORD_SECONDS
 from qunfs.host import mounts
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
+from qunfs.protocol.model.evidence import Ground
 
 _COLLECT_EVERY_S: Final = 15.0
 """Interval between full health checks, which also poll the block servers and the records of gc and scrub.
@@ -157,6 +159,18 @@ def _frame(view: ClusterView, before: _CounterSample, now: _CounterSample) -> It
     rows = [_mount(pid, before, now) for pid in now.records]
     heads = ["mount", *_MOUNT_RATES, "reqs", "ms/req"]
     yield from columns(heads, rows, texts=1, needed=len(heads))
+    counts = [f"{count} from replica {server}" for server, count in sorted(_outvoted(now.records.values()).items())]
+    yield from wrapped(f"answers outvoted at these mounts, in all: {', '.join(counts) or 0}")
+
+
+def _outvoted(records: Iterable[mounts.MountRecord]) -> Counter[int]:
+    """Count each replica's wrong answers.  A rate would hide them, since a mount avoids a liar after the first."""
+    counts: Counter[int] = Counter()
+    for record in records:
+        for suspect in record.suspects:
+            if suspect["evidence"] == Ground.WRONG_ANSWER.value:
+                counts[suspect["server"]] += suspect["count"]
+    return counts
 
 
 def _replica(server: int, before: ClusterStatus, now: ClusterStatus, seconds: float) -> list[Any]:

@@ -16,10 +16,11 @@ from pathlib import Path
 from typing import Any, Final, TextIO
 
 from qunfs.admin.mounts import trace_address
-from qunfs.base.formatting import counted, plain
+from qunfs.base.formatting import counted, named, plain
+from qunfs.cli._round_view import round_lines
 from qunfs.cli._time_summary import time_summary
 from qunfs.cli.output import say
-from qunfs.cli.text_layout import columns
+from qunfs.cli.text_layout import columns, wrapped
 from qunfs.host import mount_daemons
 from qunfs.host.mount_table import Mount
 from qunfs.net.unix_sockets import is_trusted
@@ -29,17 +30,27 @@ _CONNECT_TIMEOUT_S: Final = 30.0
 _LINGER_S: Final = 0.2
 """Time to keep tracing after the program exits, while its files are closed and the mount sends queued updates."""
 _LINE: Final = "{:<10.10} {:<6} {:<15} {:<8} {:>7} {:<5} {}"
+_JSON_TOTALS: Final = ("round_trips", "repairs", "outvoted", "dropped")
 
 
-def run(traced: Mount, command: Sequence[str], output: Path | None, *, everyone: bool, only_totals: bool) -> int:
+def run(
+    traced: Mount,
+    command: Sequence[str],
+    output: Path | None,
+    *,
+    everyone: bool,
+    only_totals: bool,
+    protocol: bool = False,
+    as_json: bool = False,
+) -> int:
     """Run and trace a command, and return its exit code as a shell would.
 
     Raise LocalError if the mount does not respond or the output cannot be written.
     """
     with (
         _opened(output) as out,  # First, or creating it in the mount would count as the command's work.
-        _connect(traced, 0 if everyone else os.getpid()) as mount,
-        mount.makefile() as events,
+        _connect(traced, 0 if everyone else os.getpid(), protocol=protocol) as mount,
+        mount.makefile() as received,
     ):
         began, ended = time.monotonic_ns(), Future[int]()
         try:
@@ -52,15 +63,20 @@ def run(traced: Mount, command: Sequence[str], output: Path | None, *, everyone:
         signal.signal(signal.SIGTERM, lambda *_: child.terminate() if child.returncode is None else sys.exit(143))
         waiter = threading.Thread(target=_end_trace_after, args=(child, mount, ended), daemon=True)
         waiter.start()
+        events = filter(None, (json.loads(line) for line in received if line.endswith("\n")))
+        if as_json:
+            lines = _json_lines(events, only_totals)
+        else:
+            lines = _lines(events, only_totals, lambda: ended.result() - began)
         try:
-            for line in _lines(events, only_totals, lambda: ended.result() - began):
+            for line in lines:
                 print(line, file=out, flush=True)
         finally:
             waiter.join()
     return child.returncode if child.returncode >= 0 else 128 - child.returncode
 
 
-def _connect(traced: Mount, ancestor: int) -> socket.socket:
+def _connect(traced: Mount, ancestor: int, *, protocol: bool = False) -> socket.socket:
     """Connect to the trace socket of the mount's daemon, and return the socket once tracing has started."""
     if (daemon := mount_daemons.serving(traced)) is not None:
         if daemon.label.is_snapshot:
@@ -69,7 +85,7 @@ def _connect(traced: Mount, ancestor: int) -> socket.socket:
         with contextlib.suppress(OSError):
             mount.settimeout(_CONNECT_TIMEOUT_S)
             mount.connect(trace_address(daemon.pid, traced.device))
-            mount.sendall(str(ancestor).encode())
+            mount.sendall(b"%d%s" % (ancestor, b" protocol" * protocol))
             if is_trusted(mount) and mount.recv(1, socket.MSG_PEEK):
                 mount.settimeout(None)
                 return mount
@@ -100,30 +116,49 @@ def _end_trace_after(child: subprocess.Popen[bytes], mount: socket.socket, ended
         mount.shutdown(socket.SHUT_WR)
 
 
-def _lines(events: Iterable[str], only_totals: bool, elapsed_ns: Callable[[], int]) -> Iterator[str]:
+def _json_lines(events: Iterable[dict[str, Any]], only_totals: bool) -> Iterator[str]:
+    for event in events:
+        if "totals" in event:
+            totals = {name: event["totals"].get(name, 0) for name in _JSON_TOTALS}
+            yield json.dumps({"totals": totals, "proofs": event.get("proofs", [])})
+        elif not only_totals:
+            yield json.dumps(event)
+
+
+def _lines(events: Iterable[dict[str, Any]], only_totals: bool, elapsed_ns: Callable[[], int]) -> Iterator[str]:
     sums: defaultdict[str, Counter[str]] = defaultdict(Counter)
     totals: Counter[str] | None = None
     times = None
+    proofs = []
     if not only_totals:
         yield _LINE.format("program", "kind", "method", "result", "ms", "", "name or object")
-    for event in (json.loads(line) for line in events if line.endswith("\n")):
+    for event in events:
         if "totals" in event:
             totals, times = Counter(event["totals"]), event["times"]
-        elif event:
+            proofs = event.get("proofs", [])
+            continue
+        if event["kind"] != "own":
             sums[event["method"]].update(calls=1, local=int(event["local"]), seconds=event["seconds"])
-            if not only_totals:
-                yield _line(event)
+        if not only_totals:
+            yield _line(event)
+            for report in event.get("rounds", ()):
+                yield from round_lines(report)
     by_time = sorted(sums.items(), key=lambda item: -item[1]["seconds"])
     rows = [(method, of["calls"], of["local"], f"{of['seconds'] * 1000:.2f}") for method, of in by_time]
     yield from ("", *columns(("method", "calls", "local", "ms"), rows, texts=1, needed=4))
     yield from ["the mount has ended before the command"] if totals is None else _totals(totals)
     if times is not None:
         yield from time_summary(times, elapsed_ns())
+    for proof in proofs:
+        yield from ("", *wrapped(f"server {proof['server']} is proven to lie, and is asked last: {proof['text']}"))
 
 
 def _line(event: dict[str, Any]) -> str:
     words = [plain(event[key]) for key in ("program", "kind", "method", "result")]
-    return _LINE.format(*words, f"{event['seconds'] * 1000:.2f}", "local" * event["local"], plain(event["on"]))
+    line = _LINE.format(*words, f"{event['seconds'] * 1000:.2f}", "local" * event["local"], plain(event["on"]))
+    if event.get("outvoted"):
+        line += f"  ({named('server', event['outvoted'])} outvoted)"
+    return line
 
 
 def _totals(totals: Counter[str]) -> Iterator[str]:
@@ -131,6 +166,8 @@ def _totals(totals: Counter[str]) -> Iterator[str]:
     if totals["blocks_put"] or totals["blocks_got"]:
         work += f", {counted(totals['blocks_put'], 'block')} written, {totals['blocks_got']} read"
     yield f"the whole mount meanwhile: {work}"
+    if totals["outvoted"]:
+        yield f"outvoted meanwhile: {counted(totals['outvoted'], 'wrong answer')}"
     if totals["of others"]:
         yield f"left out: {counted(totals['of others'], 'operation')} of other programs (--all shows them)"
     if totals["dropped"]:

@@ -1,8 +1,8 @@
 """The mount's side of ``qunfs trace``.
 
-The tracer sends the pid of the process to trace with its descendants, or 0 for all processes.  The mount replies with
-JSON lines: an empty object when tracing starts, one for each operation, and the totals and times after the tracer has
-shut down its side of the connection.
+The tracer sends the pid of the process to trace with its descendants, or 0 for all processes, and then " protocol" if
+it wants the round trips.  The mount replies with JSON lines: an empty object when tracing starts, one for each
+operation, and the totals, times and proofs after the tracer has shut down its side of the connection.
 """
 
 import contextlib
@@ -10,8 +10,9 @@ import json
 import logging
 import os
 import socket
+import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache, partial
 from typing import Any, Final, cast
 
@@ -23,12 +24,15 @@ from qunfs.client.blocks.client import BlockClient
 from qunfs.client.driver.client import QuClient
 from qunfs.client.driver.holder import LeaseHoldingClient
 from qunfs.client.driver.observing import CompletedOperation
+from qunfs.daemons._round_report import report_of
 from qunfs.daemons._time_account import accounting
 from qunfs.fuse_client.binding.interrupts import requester
 from qunfs.host.proc_files import read_whole, start_read
 from qunfs.net.unix_sockets import is_trusted
 from qunfs.nfs.calls import parse_answer
+from qunfs.protocol.client.quorum_rpc import Phase
 from qunfs.protocol.model.operation import Call
+from qunfs.protocol.model.quorum import servers_of
 
 log = logging.getLogger("qunfs.mount")
 
@@ -52,8 +56,9 @@ async def serve_tracers(
     async def serve(stream: trio.SocketStream) -> None:
         with contextlib.suppress(trio.BrokenResourceError, ValueError):
             if is_trusted(cast(socket.socket, stream.socket)):
-                tracer = _TraceSession(int(await stream.receive_some(16)))
-                await tracer.serve(stream, core, blocks, lambda: Counter(core.statistics() | of_blocks()))
+                ancestor, _, detail = (await stream.receive_some(32)).partition(b" ")
+                tracer = _TraceSession(core, int(ancestor), with_rounds=detail == b"protocol")
+                await tracer.serve(stream, blocks, lambda: Counter(core.statistics() | of_blocks()))
 
     with trio.socket.socket(socket.AF_UNIX) as listener:
         try:
@@ -68,22 +73,24 @@ async def serve_tracers(
 class _TraceSession:
     """One tracer's connection: its process filter and its queue of events."""
 
-    def __init__(self, ancestor: int) -> None:
+    def __init__(self, core: QuClient, ancestor: int, *, with_rounds: bool) -> None:
+        self._core = core
         self._ancestor = ancestor
+        self._with_rounds = with_rounds
         self._backlog: list[dict[str, Any]] = [{}]
         self._left_out: Counter[str] = Counter()
 
     async def serve(
-        self,
-        stream: trio.SocketStream,
-        core: QuClient,
-        blocks: BlockClient | None,
-        counters: Callable[[], Counter[str]],
+        self, stream: trio.SocketStream, blocks: BlockClient | None, counters: Callable[[], Counter[str]]
     ) -> None:
+        core = self._core
         before, has_ended = counters(), False
         core.observers.append(self._observe)
         try:
-            with accounting(cache(lambda thread: self._look_up(thread)[1]), core, blocks) as account:
+            with (
+                accounting(cache(lambda thread: self._look_up(thread)[1]), core, blocks) as account,
+                core.recording_rounds(self._observe_round),
+            ):
                 while not has_ended:
                     await self._send(stream)
                     with trio.move_on_after(0.05):
@@ -91,7 +98,9 @@ class _TraceSession:
         finally:
             core.observers.remove(self._observe)
         times = account.report() | {"writes_back": isinstance(core, LeaseHoldingClient) and core.writes_back}
-        self._backlog.append({"totals": counters() - before + self._left_out, "times": times})
+        # Disputed MACs are left out, since differing keys can cause them too.
+        proofs = [{"server": one.server, "text": one.text} for one in core.findings() if one.proof and not one.others]
+        self._backlog.append({"totals": counters() - before + self._left_out, "times": times, "proofs": proofs})
         await self._send(stream)
 
     async def _send(self, stream: trio.SocketStream) -> None:
@@ -99,14 +108,37 @@ class _TraceSession:
         await stream.send_all("".join(f"{json.dumps(event)}\n" for event in events).encode())
 
     def _observe(self, operation: CompletedOperation) -> None:
+        program, is_wanted = self._look_up(max(requester(), 0))
+        if is_wanted:
+            self._add({"program": program, **_event(operation)}, operation.rounds)
+        else:
+            self._left_out["of others"] += 1
+
+    def _observe_round(self, phase: Phase) -> None:
+        """Report a round trip of the mount's own work, such as sending queued updates.  A lie may show only there."""
+        if phase.is_for_one or not phase.objects or not (self._with_rounds or phase.wrong_answers):
+            return
+        operation = phase.first_operation()
+        event = {
+            "program": "-",
+            "kind": "own",
+            "method": operation.method if operation else "-",
+            "on": f"{phase.objects[0][0]:016x}",
+            "result": "-",
+            "seconds": time.monotonic() - phase.began,
+            "local": False,
+        }
+        self._add(event, [phase])
+
+    def _add(self, event: dict[str, Any], rounds: Sequence[Phase]) -> None:
         if len(self._backlog) >= _BACKLOG_MAX:
             self._left_out["dropped"] += 1
             return
-        program, is_wanted = self._look_up(max(requester(), 0))
-        if is_wanted:
-            self._backlog.append({"program": program, **_event(operation)})
-        else:
-            self._left_out["of others"] += 1
+        liars = {server for phase in rounds for servers, _ in phase.wrong_answers for server in servers_of(servers)}
+        event["outvoted"] = sorted(liars)
+        if self._with_rounds:
+            event["rounds"] = [report_of(phase, self._core.cluster.quorums.q) for phase in rounds]
+        self._backlog.append(event)
 
     def _look_up(self, thread: int) -> tuple[str, bool]:
         finding = start_read(partial(self._program, thread), _UNKNOWN, _LINEAGE_S)

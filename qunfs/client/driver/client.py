@@ -4,8 +4,8 @@ import math
 import os
 import random
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import replace
 from typing import Any, Final, cast
 
@@ -21,6 +21,7 @@ from qunfs.net.connection import Connection
 from qunfs.protocol.client.context import Question
 from qunfs.protocol.client.history_cache import OBJECTS_KEPT
 from qunfs.protocol.client.lease_exemptions import View
+from qunfs.protocol.client.quorum_rpc import Phase
 from qunfs.protocol.client.recheck import CachedAnswer
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.client.server_incarnations import _last_empty
@@ -76,6 +77,9 @@ class QuClient(ClientNetworkDriver[Client]):
         client = self._machine(identity, cluster.quorums, registry, uniform, cluster.limits, objects_kept=objects_kept)
         super().__init__(cluster, principal, client, cluster.n)
         self.observers: Final[list[Observer]] = []
+        self._round_observers: Final[list[Callable[[Phase], None]]] = []
+        self._rounds: Final[dict[int, list[Phase]]] = {}
+        """Map from the ticket of an observed operation to its round trips so far, while they are recorded."""
         self.on_waited: Callable[[str, float], None] | None = None
         """Called with the kind and duration of each operation sent to the replicas.  It costs less than an observer."""
         self._fastest_s, self._fastest_until = 0.0, 0.0
@@ -207,11 +211,32 @@ class QuClient(ClientNetworkDriver[Client]):
         """Return whether other clients changed an object while this one last waited in the queue for it."""
         return self._client.is_crowded(obj)
 
+    @contextmanager
+    def recording_rounds(self, on_other: Callable[[Phase], None]) -> Iterator[None]:
+        """Give the observers each operation's round trips.  Pass the others, such as for leases, to ``on_other``."""
+        self._round_observers.append(on_other)
+        self._client.on_round = self._record_round
+        try:
+            yield
+        finally:
+            self._round_observers.remove(on_other)
+            if not self._round_observers:
+                self._client.on_round = None
+
+    def _record_round(self, phase: Phase, tickets: list[int]) -> None:
+        observed = [ticket for ticket in tickets if ticket in self._rounds]
+        for ticket in observed:
+            self._rounds[ticket].append(phase)
+        if not observed:
+            tell(self._round_observers, phase)
+
     async def _observed(self, kind: str, calls: Sequence[Call]) -> Any:
         """Run an operation, and report its outcome and duration to the observers."""
         client, began, before = self._client, time.monotonic(), self._answered_locally()
         ticket = client.submit_query(calls, began) if kind == "query" else client.submit_update(calls[0], began)
         is_local = self._answered_locally() > before
+        if self._round_observers:
+            self._rounds[ticket] = []
         try:
             outcome = await self._finish(ticket)
         except BaseException as error:
@@ -219,10 +244,11 @@ class QuClient(ClientNetworkDriver[Client]):
             raise
         finally:
             seconds = time.monotonic() - began
+            rounds = self._rounds.pop(ticket, ())
             if self.on_waited and not is_local:
                 self.on_waited(kind, seconds)
             if self.observers:
-                tell(self.observers, CompletedOperation(kind, calls, outcome, seconds, is_local))
+                tell(self.observers, CompletedOperation(kind, calls, outcome, seconds, is_local, rounds))
         return outcome
 
     def _may_stay_awake(self) -> bool:
@@ -341,9 +367,9 @@ class QuClient(ClientNetworkDriver[Client]):
         """Return the number of each server's incarnation, as far as this client knows."""
         return [self._client.incarnations.get(server, (0, 0))[0] for server in self._servers]
 
-    def contradicted(self, server: int) -> None:
+    def contradicted(self, server: int, detail: str = "") -> None:
         """Record as evidence that a server's reply to :meth:`ask` has differed from that of b+1 others."""
-        self._client.contradicted(server)
+        self._client.contradicted(server, detail)
 
     def reconciled(self, server: int) -> None:
         """Stop suspecting a server for MACs that failed to verify, because it only had a different cluster.toml."""

@@ -2,9 +2,12 @@
 
 import logging
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
+from qunfs.protocol.client.quorum_rpc import Phase
 from qunfs.protocol.model.operation import Answer, Call
+
+_Event = TypeVar("_Event")
 
 
 class CompletedOperation(NamedTuple):
@@ -16,16 +19,18 @@ class CompletedOperation(NamedTuple):
     seconds: float
     is_local: bool
     """True if the operation was answered under a delegation, without waiting for the replicas."""
+    rounds: Sequence[Phase] = ()
+    """Its round trips, if the client is recording them."""
 
 
 Observer = Callable[[CompletedOperation], None]
 """A callback for completed operations.  It runs in the task that submitted the operation."""
 
 
-def tell(observers: Sequence[Observer], operation: CompletedOperation) -> None:
+def tell(observers: Sequence[Callable[[_Event], None]], event: _Event) -> None:
     """Call each observer, and log its exceptions, since a bug there must not fail an operation that took effect."""
     for observer in observers:
         try:
-            observer(operation)
+            observer(event)
         except Exception:
             logging.getLogger("qunfs.client").exception("an operation could not be observed; this is a bug")

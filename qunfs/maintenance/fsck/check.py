@@ -49,8 +49,8 @@ class Check:
     repair: bool = False
     on_progress: Callable[[str], None] = _silent
     open_folder: Callable[[Path], ContentStore] = ContentStore
-    on_contradiction: Callable[[int], None] = lambda _server: None
-    """Called with a replica's number as soon as it is proven to contradict the others."""
+    on_contradiction: Callable[[int, str], None] = lambda _server, _detail: None
+    """Called with a replica's number, and what differed, as soon as it is proven to contradict the others."""
     compare_mark: Callable[[ContentStore], Awaitable[None]] | None = None
     """The function that compares the opened folder with its record on the replicas."""
     lost_folders: Mapping[bytes, str] = field(default_factory=dict)
@@ -139,7 +139,7 @@ class Check:
         report.replicas = census.states
         for obj, server, text in await census.contradictions():
             report.faults.append(Fault(Kind.REPLICA, obj, text=text, seen=(server,)))
-            self.on_contradiction(server)
+            self.on_contradiction(server, f"fsck on {obj:016x}: it differed on whether the object exists")
         await self._await_damaged_objects(census, report)
         await self._compare_rows(book, census, report)
         for server, why in sorted(census.failures.items()):
@@ -185,7 +185,7 @@ class Check:
         differing: dict[tuple[int, int], None] = {}
 
         def found(obj: int, server: int) -> None:
-            self.on_contradiction(server)
+            self.on_contradiction(server, f"fsck on {obj:016x}: it sent other rows for the same version")
             if len(differing) < FINDINGS_MAX:
                 differing[obj, server] = None
 

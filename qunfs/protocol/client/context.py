@@ -148,6 +148,12 @@ class ClientContext:
         period = min(BACKOFF_MAX_S, BACKOFF_FIRST_S * (1 << min(attempt, _DOUBLINGS_MAX)))
         return Pause(stretch * period * (0.5 + self.uniform()))
 
+    def note_wrong_answers(self, phase: Phase) -> None:
+        """Count the answers that were outvoted in a round trip, and record them as evidence."""
+        for servers, detail in phase.wrong_answers:
+            self.counters["outvoted"] += servers.bit_count()
+            self.trust.contradicted(servers, detail)
+
 
 # ---- requests to a single server that need no quorum, such as for its status or its list of objects
 

@@ -128,7 +128,7 @@ def _fetch(context: ClientContext, items: list[Item]) -> Running:
         phase = QueryRound(context.quorums, context.cache, pending, order, whole_from, want_auth, views_max)
         yield phase
         if phase.contradicted:
-            context.trust.contradicted(phase.contradicted)
+            context.note_wrong_answers(phase)
         asked, pending = pending, [item for item in pending if item.result is None]
         if not pending:
             if attempt:

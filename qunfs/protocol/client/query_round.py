@@ -18,7 +18,7 @@ from qunfs.protocol.client.query_rule import (
     unanimous_answer,
 )
 from qunfs.protocol.client.quorum_rpc import PROBE_MAX_S, SLOW_FOR_S, SLOW_TIMES
-from qunfs.protocol.model.evidence import outvoted
+from qunfs.protocol.model.evidence import difference, outvoted
 from qunfs.protocol.model.history import LogicalTimestamp, ObjectHistorySet
 from qunfs.protocol.model.lease import split_leases
 from qunfs.protocol.model.messages import Followed, QueryItem, QueryReply, rows_digest
@@ -134,6 +134,9 @@ class QueryRound(Reading):
             place += len(ids)
         return tuple(items)
 
+    def first_operation(self) -> Operation | None:
+        return self._items[0].operation
+
     def put_off(self) -> int:
         return mask_of([s for m in self.alike if not isinstance(m.reply, QueryReply) for s in servers_of(m.servers)])
 
@@ -202,11 +205,22 @@ class QueryRound(Reading):
             self.ask_otherwise()
         elif isinstance(judgement, Agreed):
             if len(parts) > 1:
-                self.contradicted |= _contradicted(self._quorums, parts, judgement)
+                self._note_wrong_answers(item, parts, judgement)
             for fresh, servers in parts:  # All servers that gave the accepted answer computed it at the same version.
                 if servers & judgement.servers:
                     item.version = fresh[0].lt
             self._take(index, item, judgement, whole)
+
+    def _note_wrong_answers(self, item: Item, parts: Parts, agreed: Agreed) -> None:
+        """Note the first answer of each server in this round that the agreed one outvotes."""
+        wrong = _contradicted(self._quorums, parts, agreed) & ~self.contradicted
+        self.contradicted |= wrong
+        for joint, servers in parts:
+            if servers & wrong:
+                detail = difference(item.operation, (joint[0].code, joint[0].answer), (agreed.code, agreed.answer))
+                if item.call.large:
+                    detail += ", both as digests"
+                self.wrong_answers += ((servers & wrong, detail),)
 
     def _judgement(self, index: int, item: Item, parts: Parts) -> Judgement:
         if item.at is None and len(parts) == 1:

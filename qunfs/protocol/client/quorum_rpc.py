@@ -21,6 +21,7 @@ from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.history import ReplicaHistory
 from qunfs.protocol.model.in_flight import PING_OBJECT, InFlight
 from qunfs.protocol.model.messages import BODY_HEADER, Query, QueryItem, Reply
+from qunfs.protocol.model.operation import Operation
 from qunfs.protocol.model.parsing import (
     number_untrusted,
     parse_reply_body_untrusted,
@@ -84,7 +85,7 @@ class Phase(metaclass=ABCMeta):
     __slots__ = (
         "alike", "asked", "began", "everyone", "expected", "held_s", "is_for_one", "is_read", "name", "near_s",
         "number", "objects", "order", "probe_at", "renewed", "replied", "replies", "resend_at", "resend_to",
-        "resend_wait", "sent", "sent_again", "settle_at", "sufficient", "usual_s", "wanted",
+        "resend_wait", "sent", "sent_again", "settle_at", "sufficient", "usual_s", "wanted", "wrong_answers",
     )  # fmt: skip
 
     def __init__(
@@ -121,6 +122,12 @@ class Phase(metaclass=ABCMeta):
         """Typical reply time in this phase, against which slow servers are measured."""
         self.near_s = math.inf
         """The time that all but t servers of a quorum took."""
+        self.wrong_answers: tuple[tuple[int, str], ...] = ()
+        """For each answer that was outvoted, the bitmap of its senders and a description of how it differed."""
+
+    def first_operation(self) -> Operation | None:
+        """Return the first operation that the request asks the servers to run, if there is one."""
+        return None
 
     def shorten_hold(self, now: float) -> None:  # noqa: B027 - only phases with ``held_s`` need it
         """Lower ``held_s`` and ``probe_at`` after a reply, if the remaining ones should now follow soon."""

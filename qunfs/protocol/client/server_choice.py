@@ -196,10 +196,10 @@ class Trust:
         self.complained(issuer, reporter)
         self.suspect(issuer)
 
-    def contradicted(self, servers: int) -> None:
+    def contradicted(self, servers: int, detail: str = "") -> None:
         """Record that ``servers`` gave a different answer than b+1 others did for the same candidate or version."""
         for server in servers_of(servers):
-            self._note(server, Ground.WRONG_ANSWER)
+            self._note(server, Ground.WRONG_ANSWER, detail)
 
     def complained(self, issuer: int, reporter: int) -> None:
         """Record a complaint about a MAC as evidence; unlike :meth:`accuse`, this raises no suspicion."""

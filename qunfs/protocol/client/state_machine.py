@@ -152,6 +152,8 @@ class Client:
         self._admitted: set[Credentials] = set()
         """Credentials for which the replicas have run an update since they last refused an operation."""
         self.completions: list[Completion] = []
+        self.on_round: Callable[[Phase, list[int]], None] | None = None
+        """Called with each round trip that has ended, and the tickets of the operations that it served."""
 
     # ---- interface for the I/O layer
 
@@ -399,9 +401,9 @@ class Client:
         """Record as evidence against a server that :meth:`receive` raised MalformedMessage for its message."""
         self._trust.malformed(server, why)
 
-    def contradicted(self, server: int) -> None:
+    def contradicted(self, server: int, detail: str) -> None:
         """Record as evidence against a server that the caller has seen it answer differently from b+1 others."""
-        self._trust.contradicted(1 << server)
+        self._trust.contradicted(1 << server, detail)
 
     def findings(self) -> list[Finding]:
         """Return the evidence of misbehaviour that this client has collected against each server."""
@@ -488,6 +490,8 @@ class Client:
                     if owner is not None:
                         owner.phase = None
                         self._advance(owner, outcome)
+                        if self.on_round is not None:
+                            self.on_round(phase, [one.ticket for one in owner.members or [owner]])
             elif self._ready:
                 work = self._ready.popleft()
                 if work.ticket in self._works:

@@ -13,10 +13,10 @@ from qunfs.protocol.client.quorum_rpc import SETTLE_MIN_S, MatchingReplies, Phas
 from qunfs.protocol.client.repair_plan import Inline, Prepared
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.model.authenticator import Columns
-from qunfs.protocol.model.evidence import outvoted
+from qunfs.protocol.model.evidence import difference, outvoted
 from qunfs.protocol.model.history import Candidate, Kind, ObjectHistorySet, ReplicaHistory
 from qunfs.protocol.model.messages import QUEUE_UP, Adopt, Shown, Status, UpdateReply, pack_update, pack_update_body
-from qunfs.protocol.model.operation import Code
+from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.packing import new_tuple
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of, servers_of
 
@@ -294,6 +294,9 @@ class _RequestRound(UpdateRound):
     def shown(self) -> tuple[ObjectHistorySet, ...]:
         return self._request.views + self._request.evidence
 
+    def first_operation(self) -> Operation | None:
+        return self._request.operation
+
     def begin_anew(self) -> None:
         super().begin_anew()
         self._head = b""
@@ -341,11 +344,23 @@ def _run(context: ClientContext, phase: UpdateRound) -> Sending:
     if teaches or len(phase.alike) > 1:
         _note_complaints(context, phase, not teaches)
         if outcome.done:
-            context.trust.contradicted(phase.contradicted(outcome))
+            _note_wrong_answers(context, phase, outcome)
     for server in servers_of(phase.denied):
         context.trust.denied(server)
         context.counters["denials"] += 1
     return outcome, phase
+
+
+def _note_wrong_answers(context: ClientContext, phase: UpdateRound, outcome: Outcome) -> None:
+    wrong = phase.contradicted(outcome)
+    operation = phase.first_operation()
+    if not wrong or operation is None:
+        return
+    for reply, servers in phase.update_replies():
+        if servers & wrong:
+            detail = difference(operation, (reply.code, reply.answer), (outcome.code, outcome.answer))
+            phase.wrong_answers += ((servers & wrong, detail),)
+    context.note_wrong_answers(phase)
 
 
 def _calls_for_care(effort: int) -> bool:

@@ -11,10 +11,12 @@ from collections.abc import Iterable, Sequence
 from enum import Enum
 from typing import Final, NamedTuple
 
+from qunfs.protocol.model.operation import Code, Operation
 from qunfs.protocol.model.quorum import QuorumSystem, mask_of
 
 _DETAIL_MAX: Final = 120
 """Maximum number of characters reported from a parse error, whose text a Byzantine server can influence."""
+_BYTES_QUOTED: Final = 8
 
 
 class Ground(Enum):
@@ -182,6 +184,21 @@ def outvoted(quorums: QuorumSystem, right: int, wrong: int) -> int:
     return 0 if quorums.exceeds_malevolent(1) and right.bit_count() <= wrong.bit_count() else wrong
 
 
+def difference(operation: Operation, wrong: tuple[Code, bytes], right: tuple[Code, bytes]) -> str:
+    """Name an operation, and quote two answers to it where they first differ.
+
+    A liar chooses the wrong one, so the quotes are short and in hexadecimal.
+    """
+    start = 0
+    end = _BYTES_QUOTED
+    while end < len(right[1]) and wrong[1][start:end] == right[1][start:end]:
+        start = end
+        end += _BYTES_QUOTED
+    quotes = [f"{code.name} [{answer[start:end].hex()}] ({len(answer)} bytes)" for code, answer in (wrong, right)]
+    obj = operation.home or operation.objects[0]
+    return f"{operation.method} on {obj:016x}, from byte {start}: it said {quotes[0]}, the others {quotes[1]}"
+
+
 def is_vouched_for(quorums: QuorumSystem, server: int, tellers: Iterable[int]) -> bool:
     """Return whether more servers than can be Byzantine accuse ``server``.  Fewer could be colluding."""
     return quorums.exceeds_malevolent(mask_of([teller for teller in set(tellers) if teller != server]))
@@ -199,7 +216,8 @@ def text_of(ground: Ground, count: int, others: Sequence[int], detail: str, outv
         who = "it lies or all of these do"
     named = f"server{'s' if len(others) > 1 else ''} {', '.join(map(str, others))}"
     if ground is Ground.WRONG_ANSWER:
-        return f"{count} answers differed from those of more than b servers for the same candidate or version"
+        last = f"; the last: {detail}" if detail else ""
+        return f"{count} answers differed from those of more than b servers for the same candidate or version{last}"
     if ground is Ground.BAD_MACS:
         return f"the MACs of its histories were refused by {named}: {who}"
     if ground is Ground.COMPLAINTS:

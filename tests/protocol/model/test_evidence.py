@@ -6,7 +6,7 @@ from qunfs.protocol.client.history_cache import HistoryCache
 from qunfs.protocol.client.query_round import Item, QueryRound
 from qunfs.protocol.client.server_choice import Trust
 from qunfs.protocol.client.update_round import Outcome, UpdateRound
-from qunfs.protocol.model.evidence import Evidence, Finding, Ground, is_vouched_for
+from qunfs.protocol.model.evidence import Evidence, Finding, Ground, difference, is_vouched_for
 from qunfs.protocol.model.history import ZERO_HISTORY, Kind, ReplicaHistory
 from qunfs.protocol.model.limits import DEFAULT_LIMITS
 from qunfs.protocol.model.messages import (
@@ -80,6 +80,27 @@ def test_what_replicas_tell_is_proof_when_more_tell_it_than_can_lie() -> None:
     assert not is_vouched_for(Q, 3, [0, 0])
     assert not is_vouched_for(Q, 3, [0, 3])
     assert is_vouched_for(Q, 3, [0, 1])
+
+
+@pytest.mark.parametrize(
+    ("wrong", "quoted"),
+    [
+        (b"r" * 999 + b"s", "[7272727272727273]"),
+        (b"\x1b[2J" * 100_000, "[1b5b324a1b5b324a]"),
+        (b"r" * 1001, "(1001 bytes)"),
+        (b"", "[] (0 bytes)"),
+    ],
+    ids=["last bit", "escapes", "longer", "empty"],
+)
+def test_a_proof_quotes_the_difference_briefly_and_safely(wrong: bytes, quoted: str) -> None:
+    operation = Operation((A,), (LEDGER,), "ledger.fetch", PROTOCOL, b"", CREDENTIALS)
+    trust = Trust(Q)
+    trust.contradicted(0b10, difference(operation, (Code.OK, wrong), (Code.OK, b"r" * 1000)))
+    (finding,) = trust.evidence.findings()
+    for part in ("ledger.fetch", f"{A:016x}", quoted, "[7272727272727272] (1000 bytes)"):
+        assert part in finding.text
+    assert finding.text.isprintable()
+    assert len(finding.text) <= 300, "other machines see no more of it"
 
 
 # ---- what follows from it

@@ -1,0 +1,47 @@
+"""The lines that ``qunfs trace --protocol`` prints for a round trip."""
+
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from qunfs.base.formatting import named
+from qunfs.cli.text_layout import wrapped
+
+_IN_PAPER: Final = {
+    "METHOD": "c_increment 301, 305",
+    "QUERY": "c_fetch 401, 404",
+    "READ": "c_repair 500",
+    "BARRIER": "c_repair 504",
+    "COPY": "c_repair 504",
+    "INLINE_REPAIR": "c_repair, section 3.5",
+}
+"""Map from a request to the function and lines of Figure 3 that send it."""
+_AGREEMENT: Final = {True: "; the answers agree", False: "; the answers differ", None: ""}
+_TIMESTAMPS_MAX: Final = 3
+_INDENT: Final = "    "
+
+
+def round_lines(report: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the request, a line for each group of equal replies, and what the client makes of them."""
+    request = " ".join(filter(None, (report["request"], report["method"])))
+    place = _IN_PAPER.get(report["request"], "not in the paper")
+    yield from wrapped(f"{request} ({place}) to {named('server', report['asked'])}", "  ")
+    rows = [(reply["servers"], _reply(reply)) for reply in report["replies"]]
+    if report["unanswered"]:
+        rows.append((report["unanswered"], "no reply yet"))
+    for servers, text in rows:
+        yield from wrapped(f"{named('server', servers)}: {text}", _INDENT)
+    yield f"{_INDENT}order {report['order']}, q = {report['q']}{_AGREEMENT[report['agreed']]}"
+    for wrong in report["outvoted"]:
+        yield from wrapped(f"{named('server', wrong['servers'])} outvoted: {wrong['text']}", _INDENT)
+
+
+def _reply(reply: Mapping[str, Any]) -> str:
+    parts = [reply["status"]]
+    timestamps = list(dict.fromkeys(reply["timestamps"]))  # An update gives all its objects the same one.
+    if len(timestamps) > _TIMESTAMPS_MAX:
+        timestamps[_TIMESTAMPS_MAX:] = ["..."]
+    if timestamps:
+        parts.append(f"LT {' '.join(timestamps)}")
+    if reply["answer"]:
+        parts.append(f"answer {reply['answer']}")
+    return ", ".join(parts)
