@@ -15,7 +15,6 @@ _IN_PAPER: Final = {
     "INLINE_REPAIR": "c_repair, section 3.5",
 }
 """Map from a request to the function and lines of Figure 3 that send it."""
-_AGREEMENT: Final = {True: "; the answers agree", False: "; the answers differ", None: ""}
 _TIMESTAMPS_MAX: Final = 3
 _INDENT: Final = "    "
 
@@ -30,9 +29,20 @@ def round_lines(report: Mapping[str, Any]) -> Iterator[str]:
         rows.append((report["unanswered"], "no reply yet"))
     for servers, text in rows:
         yield from wrapped(f"{named('server', servers)}: {text}", _INDENT)
-    yield f"{_INDENT}order {report['order']}, q = {report['q']}{_AGREEMENT[report['agreed']]}"
+    yield f"{_INDENT}order {report['order']}, q = {report['q']}{_agreement(report)}"
     for wrong in report["outvoted"]:
         yield from wrapped(f"{named('server', wrong['servers'])} outvoted: {wrong['text']}", _INDENT)
+
+
+def _agreement(report: Mapping[str, Any]) -> str:
+    if report["agreed"] is None:
+        return ""
+    if report["agreed"]:
+        return "; the answers agree"
+    versions = [tuple(reply["timestamps"]) for reply in report["replies"]]
+    if len(set(versions)) == len(versions) and not report["outvoted"]:
+        return "; the answers differ, but so do the timestamps"
+    return "; the answers differ"
 
 
 def _reply(reply: Mapping[str, Any]) -> str:

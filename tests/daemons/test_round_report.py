@@ -96,10 +96,11 @@ def test_a_long_answer_agrees_with_its_digests(talk):
     assert (votes(report), report["agreed"]) == ([([0, 1, 2, 3, 4], 1)], True)
 
 
-def test_a_silent_server_is_named(talk):
+def test_a_silent_server_is_named_and_one_that_is_behind_is_not_outvoted(talk):
     talk.world.down = {2}
     (report,) = talk.rounds_of(talk.fetch([A]))
-    assert (report["asked"], report["unanswered"], report["order"]) == ([0, 1, 2, 3, 4, 5], [2], 5)
+    assert (report["asked"], report["unanswered"], report["order"]) == ([0, 1, 2, 3, 4, 5], [2], 4)
+    assert (votes(report), report["outvoted"]) == ([([0, 1, 3, 4], 1), ([5], 2)], [])
 
 
 def test_an_unfinished_update_is_seen_and_repaired(talk):

@@ -84,6 +84,7 @@ def test_a_lie_shows_in_traces_in_top_and_in_the_proof(tmp_path: Path, monkeypat
         assert f"(server {liar} outvoted)" in "".join(_lines(seen[0], False, lambda: 10**9))
         wrong = [wrong for one in seen[1][:-1] for report in one["rounds"] for wrong in report["outvoted"]]
         assert any(one["text"] in json.loads(proof.read_text())["text"] for one in wrong)
+        monkeypatch.undo()  # Trio uses signal.signal to tell the main thread from others.
         assert f"from replica {liar}" in here("top", made.directory, "-n", 1, "-d", 0.1)[1]
 
 
