@@ -12,6 +12,7 @@ Start at :mod:`service`, whose ``Service`` handles a batch of messages, commits,
   and :mod:`compaction` and :mod:`database_rewrite` shrink the database file.
 - Network: :mod:`fair_scheduler` schedules incoming messages fairly, and :mod:`peer_links` keeps the connections to
   other replicas.
+- :mod:`drill` makes the replica faulty for a while, on its operator's order, and :mod:`wrong_answers` has the lie.
 - :mod:`registers` serves the read/write registers from a separate database.
 
 The subpackage :mod:`blocks` is the block server, a second process that stores replicated contents.

@@ -21,7 +21,7 @@ from qunfs.cluster.model import LOSS_NOTICE
 from qunfs.cluster.reload_check import renewed_servers
 from qunfs.cluster.resize_gate import ResizeGate
 from qunfs.cluster.watcher import ConfigWatcher
-from qunfs.host import disks
+from qunfs.host import disks, drill_orders
 from qunfs.host.reloading import ReloadReport, write_reload_report
 from qunfs.net.connection import Connection
 from qunfs.net.host_port import format_address
@@ -46,6 +46,7 @@ from qunfs.server._checksums import RowDamaged
 from qunfs.server.checkpoints import CheckpointScheduler
 from qunfs.server.compaction import CompactionScheduler
 from qunfs.server.database_checks import PageScan
+from qunfs.server.drill import Drill, may_follow
 from qunfs.server.fair_scheduler import FairScheduler
 from qunfs.server.lmdb_rows import Durability
 from qunfs.server.peer_links import PeerLinks
@@ -148,6 +149,7 @@ class Service:
         self._others = PeerLinks([other for other in range(cluster.n) if other != server], self._dial)
         self._started = time.monotonic()
         self._stopping = StopSignals()
+        self._drill: Drill | None = None
         self._complained: dict[Peer, float] = {}
         """Map from peer to the time of the last warning logged about it."""
         self._damaged_logged = 0
@@ -214,6 +216,7 @@ class Service:
         """Start accepting connections and handling signals.  Raises LocalError if the address cannot be bound."""
         self._stopping.listen()
         self._stopping.listen_for_hangups()
+        self._stopping.listen_for_drills()
         finish_requests_first()
         host, port = self._cluster.listen_host(self._server), self._cluster.servers[self._server].port
         self._reactor.listen(host, port, self._cluster.local_directory(self._server))
@@ -238,6 +241,8 @@ class Service:
                 if self._stopping.hung_up:
                     self._stopping.hung_up = False
                     self._reload()
+                if self._drill is not None or self._stopping.has_drill_order:
+                    self._follow_drill(now)
                 if now >= self._catch_up.due or self._replica.lacks_data:
                     self._catch_up.step(now, time.time_ns(), bool(self._replica.lacks_data))
                     self._reactor.flush()
@@ -324,6 +329,33 @@ class Service:
             self.sweep.hurry()
         elif chore is Chore.BURY:
             self._replica.hurry()
+
+    # ---- drills
+
+    def _follow_drill(self, now: float) -> None:
+        """End a drill whose time is up, and take the order of ``qunfs drill`` if its signal has come."""
+        if self._drill is not None and now >= self._drill.ends_at:
+            self._end_drill()
+        if not self._stopping.has_drill_order:
+            return
+        self._stopping.has_drill_order = False
+        order = drill_orders.take(self._cluster, self._server)
+        if order is None or not may_follow(self._drill_stage(), order):
+            log.warning("server %d ignores SIGUSR2, which has come without a valid order for a drill", self._server)
+        elif order.stage == drill_orders.Fault.STOP:
+            self._end_drill()
+        else:
+            log.warning("server %d is in a drill for %g s: %s", self._server, order.seconds, order.stage)
+            self._drill = Drill(order.stage, now + order.seconds, self._cluster.n, self._replica.counters)
+
+    def _end_drill(self) -> None:
+        if self._drill is not None:
+            self._drill.end()
+            self._drill = None
+            log.info("the drill on server %d has ended", self._server)
+
+    def _drill_stage(self) -> str:
+        return "" if self._drill is None else self._drill.stage
 
     # ---- reloading cluster.toml
 
@@ -468,6 +500,9 @@ class Service:
 
     def on_frames(self, batch: Iterable[tuple[Connection, bytes]]) -> None:
         """Handle a batch of messages, commit, and then send the replies."""
+        if self._drill is not None:
+            self._drill.delay()
+            batch = self._drill.incoming(batch, self._origins)
         now, wall_ns = time.monotonic(), time.time_ns()
         self._batches += 1
         sends: list[Send] = []
@@ -585,6 +620,8 @@ class Service:
 
     def _dispatch(self, sends: list[Send]) -> None:
         links = self._links
+        if self._drill is not None:
+            sends = [self._drill.outgoing(send) for send in sends]
         for origin, server, payload in sends:
             if origin is None:
                 self._others.send(server, payload)
@@ -638,6 +675,7 @@ class Service:
             "types": self._types,
             "uptime_s": time.monotonic() - self._started,
             "durability": self._durability,
+            "drill": self._drill_stage(),
             "compiled": native.active(),
             "cpu_s": time.process_time(),
             "connections": len(self._links),

@@ -8,8 +8,8 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from qunfs.bench.adversary.lies import Objects, damaged, under_a_barrier, with_histories
-from qunfs.bench.adversary.lying import REMEMBERED_MAX, LyingReplica
+from qunfs.bench.adversary.lies import damaged, under_a_barrier, with_histories
+from qunfs.bench.adversary.lying import LyingReplica
 from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.messages import (
     QUEUE_UP,
@@ -26,6 +26,7 @@ from qunfs.protocol.model.messages import (
 )
 from qunfs.protocol.replica.contention_queue import Waiter
 from qunfs.protocol.replica.state_machine import Origin, Send
+from qunfs.server.wrong_answers import REMEMBERED_MAX, Objects
 
 AHEAD: Final = 1000
 """Logical time by which a forged barrier exceeds the newest timestamp seen: more than a few real retries add."""

@@ -1,15 +1,12 @@
 """The base class of replicas that run the protocol correctly, but falsify their outgoing replies."""
 
-from typing import Any, Final
+from typing import Any
 
-from qunfs.bench.adversary.lies import Objects, objects_of
 from qunfs.protocol.model.errors import MalformedMessage
 from qunfs.protocol.model.messages import HEADER, Reply, ToServer, Type
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
-
-REMEMBERED_MAX: Final = 65_536
-"""Maximum number of pending requests that are tracked.  Replies to requests beyond that may go out unfalsified."""
+from qunfs.server.wrong_answers import REMEMBERED_MAX, Objects, objects_of
 
 
 class LyingReplica(Replica):

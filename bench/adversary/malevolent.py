@@ -16,15 +16,7 @@ from typing import Any, Final, cast
 
 from qunfs.base.formatting import plain
 from qunfs.bench.adversary import adaptive_liars
-from qunfs.bench.adversary.lies import (
-    Objects,
-    damaged,
-    mutated,
-    under_a_barrier,
-    with_histories,
-    wrong_answers,
-    wrong_data,
-)
+from qunfs.bench.adversary.lies import damaged, mutated, under_a_barrier, with_histories, wrong_data
 from qunfs.bench.adversary.lying import LyingReplica
 from qunfs.cluster import Cluster, load
 from qunfs.host import processes
@@ -37,6 +29,7 @@ from qunfs.protocol.model.quorum import QuorumSystem
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows, StoreView
 from qunfs.protocol.store.versions import VersionStore
+from qunfs.server.wrong_answers import Objects, wrong_answers
 
 # ---- false replies
 

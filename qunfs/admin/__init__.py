@@ -4,6 +4,7 @@
 * ``servers.py`` starts this machine's processes, and ``empty_start.py`` decides whether a server may start without
   data.
 * ``membership_changes.py``, ``rebuild.py``, ``resize.py`` and ``upgrade.py`` change a running cluster.
+* ``drill.py`` makes a server faulty for a while, if the cluster can spare it.
 * ``compact.py`` and ``contents.py`` support maintenance of the replicas and the block servers.
 * ``inspect.py``, ``locks.py``, ``mounts.py`` and ``scan_reports.py`` report on objects, locks, mounts and scan results.
 * ``folders.py`` lists the lost contents folders, and gives them up.

@@ -28,7 +28,7 @@ _TASKS: Final = {
     "Back up and restore": ("snapshot", "dump", "load", "handover", "accept-loss"),
     "Check and maintain": ("fsck", "rebuild", "compact", "contents", "upkeep"),
     "Deploy and reconfigure": ("card", "accept", "bundle", "deploy", "client", "server", "reload", "upgrade", "resize"),
-    "Try and measure": ("demo", "bench"),
+    "Try and measure": ("demo", "drill", "bench"),
     "Get help": ("help", "completion"),
 }
 """The headings of ``qunfs --help``, and the commands under each."""

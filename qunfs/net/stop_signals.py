@@ -16,6 +16,8 @@ class StopSignals:
         self.signal: signal.Signals | None = None
         self.hung_up = False
         """True once SIGHUP has arrived.  The main loop resets it before reloading."""
+        self.has_drill_order = False
+        """True once SIGUSR2 has arrived.  The main loop resets it."""
 
     def listen(self) -> None:
         """Install handlers that record SIGTERM and SIGINT as a request to stop."""
@@ -25,6 +27,13 @@ class StopSignals:
     def listen_for_hangups(self) -> None:
         """Install a handler that records SIGHUP as a request to reload.  By default, SIGHUP kills the process."""
         signal.signal(signal.SIGHUP, self._on_hangup)
+
+    def listen_for_drills(self) -> None:
+        """Install a handler that records SIGUSR2, with which ``qunfs drill`` announces an order."""
+        signal.signal(signal.SIGUSR2, self._on_drill_order)
+
+    def _on_drill_order(self, _number: int, _frame: object) -> None:
+        self.has_drill_order = True
 
     def _on_hangup(self, _number: int, _frame: object) -> None:
         self.hung_up = True

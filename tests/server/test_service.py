@@ -26,6 +26,7 @@ def service_with(step: Any) -> tuple[Any, Any]:
         _replica=SimpleNamespace(step=step, news=bytes, growth=SimpleNamespace(changed=set())),
         _lost=set(),
         _shunned={},
+        _drill=None,
         _turns=Mock(),
         _store=Mock(damaged=()),
         _damaged_logged=0,

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from qunfs.bench.adversary.lies import damaged, mutated, objects_of, spoilt_rows
+from qunfs.bench.adversary.lies import damaged, mutated, spoilt_rows
 from qunfs.protocol.model.authenticator import MAC_BYTES
 from qunfs.protocol.model.errors import QunfsError
 from qunfs.protocol.model.history import ReplicaHistory
@@ -39,6 +39,7 @@ from qunfs.protocol.model.operation import Code
 from qunfs.protocol.model.parsing import number_untrusted, parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.replica.state_machine import Origin, Replica, Send
 from qunfs.protocol.store.interface import MemoryRows
+from qunfs.server.wrong_answers import objects_of
 from tests.simulation.forgery import Forger
 from tests.simulation.network import Link
 from tests.simulation.servers import Server

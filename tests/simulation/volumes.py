@@ -10,7 +10,6 @@ from functools import partial
 from random import Random
 from typing import Any, Final
 
-from qunfs.bench.adversary.lies import objects_of
 from qunfs.nfs.calls import parse_answer
 from qunfs.nfs.service import MetadataService
 from qunfs.nfs.types import createmode3, sattr3
@@ -21,6 +20,7 @@ from qunfs.protocol.model.operation import Call
 from qunfs.protocol.model.parsing import parse_reply_untrusted, parse_to_server_untrusted
 from qunfs.protocol.replica.admission import Rights
 from qunfs.protocol.replica.state_machine import Origin, Send
+from qunfs.server.wrong_answers import objects_of
 from tests.simulation.clients import REDIAL_FIRST_S
 from tests.simulation.files import CRED, Core, FilesClient, FilesWorld
 from tests.simulation.oracles import Violation

@@ -68,6 +68,7 @@ CASES = {
     "CLOCK_WRONG": {"replicas": {0: {"clock_ahead_s": 3600.0}}},
     "LINK_BROKEN": {"replicas": {0: {"unreached": [(1, "timed out")]}}},
     "SERVER_LIES": {"mounts": [mount(suspects=[{"server": 0, "proof": True}])]},
+    "SERVER_IN_DRILL": {"replicas": {0: {"drill": "die"}}},
     "SERVER_ACCUSED": {"accusations": [{"server": 0, "told_by": f"client {name}"} for name in "abc"]},
     "CONFIG_OUTDATED": {"replicas": {0: {"file_version": 1}}},
     "CONFIG_FORKED": {"replicas": {0: {"file_hash": "another"}}},

@@ -75,6 +75,7 @@ class Code(Enum):
         Step(Do.FROM_NOTHING, "a bad disk can be the cause: check it, and run"),
         Step(Do.REPLACE, condition="it may have been broken into"),
     )
+    SERVER_IN_DRILL = WARNING, VOTES | METADATA, note("wait until the drill ends by itself")
     # It has no impact, or one malevolent client could block all maintenance.
     SERVER_ACCUSED = (
         WARNING,

@@ -214,6 +214,7 @@ def _of_replicas(view: ClusterView) -> Iterator[Problem]:
             replicas.STARTING: (Code.REPLICA_STARTING, replica.is_starting and not replica.lacks_data, ""),
             replicas.lack_of_registers(replica): (Code.REGISTERS_MISSING, lacks_registers, ""),
             _UNACKNOWLEDGED: (Code.START_UNACKNOWLEDGED, replica.is_unnoted, ""),
+            "is in a drill": (Code.SERVER_IN_DRILL, bool(replica.drill), f"{name} is in a drill: {replica.drill}"),
             "disk full": (Code.DISK_FULL, replica.is_full, ""),
             "disk nearly full": (Code.DISK_SPACE_LOW, replica.is_nearly_full and not replica.is_full, ""),
             "its files were deleted, or hidden by a mount": (Code.DATA_DELETED, replica.has_deleted_files, ""),

@@ -53,6 +53,10 @@ class ReplicaStatus:
         """True if the replica's database or log was deleted while it runs, so that a restart loses its data."""
         self.is_unnoted = told.get("unnoted") is True
         """True if the replica serves although no quorum has acknowledged its start, and so its data's recency."""
+        self.drill = str(self.values["drill"])[:_RELEASE_MAX] if "drill" in self.values else None
+        """The stage of the replica's drill, or "" if it is in none.  None if its release has no drills."""
+        self.drill_lies = int(self.count("drill_lies"))
+        """The number of wrong answers that the replica has sent in drills since it started."""
         self.room = next((room for room in Room if room.name.lower() == told.get("room")), Room.ENOUGH)
         self.is_full = self.room is not Room.ENOUGH
         enough = max(_FREE_MIN, min(self.count("bytes_total") / 10, max(_FREE_AMPLE, self.count("bytes_used"))))

@@ -8,12 +8,13 @@ import msgpack
 import pytest
 import trio
 
-from qunfs.bench.adversary import lies, malevolent
+from qunfs.bench.adversary import malevolent
 from qunfs.client.driver.client import QuClient, open_client
 from qunfs.cluster import Cluster
 from qunfs.host import processes
 from qunfs.objects import REGISTRY
 from qunfs.protocol.model.operation import Call, Credentials
+from qunfs.server.wrong_answers import wrong
 from tests.support.clusters import running
 
 pytestmark = pytest.mark.long
@@ -65,8 +66,8 @@ def test_clients_count_right_whatever_one_replica_says(six: Cluster, kind: str, 
 
 
 def test_a_wrong_answer_differs_and_is_the_same_lie_each_time() -> None:
-    assert lies.wrong(b"") != b""
-    assert lies.wrong(b"abc") == lies.wrong(b"abc") != b"abc"
+    assert wrong(b"") != b""
+    assert wrong(b"abc") == wrong(b"abc") != b"abc"
 
 
 def test_a_kind_that_does_not_exist_is_refused(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -36,6 +36,7 @@ def service(done: list[str]) -> Any:
     made.__dict__.update(
         _replica=SimpleNamespace(step=act, tick=act, news=bytes, growth=SimpleNamespace(changed=set())),
         _lost=set(),
+        _drill=None,
         _store=SimpleNamespace(commit=lambda: done.append("commit"), damaged=()),
         _damaged_logged=0,
         _reactor=SimpleNamespace(flush=lambda: done.append("flush")),

@@ -1,0 +1,108 @@
+"""Start and watch a drill, in which one server of this machine is faulty on purpose."""
+
+import time
+from collections.abc import Callable
+from typing import Final
+
+from qunfs.admin.health import replicas, stop_safety
+from qunfs.admin.health.codes import Code
+from qunfs.admin.health.collect import collect_servers
+from qunfs.admin.health.problems import problems
+from qunfs.admin.health.view import ClusterView
+from qunfs.base.formatting import named
+from qunfs.cluster import Cluster
+from qunfs.host import drill_orders, processes
+from qunfs.host.drill_orders import ANNOUNCED, Fault, Order
+from qunfs.protocol.model.errors import LocalError
+
+_ANNOUNCED_S: Final = 20.0
+_LOOK_S: Final = 2.0
+_LYING: Final = (Code.SERVER_LIES, Code.SERVER_ACCUSED, Code.BLOCK_SERVER_ACCUSED)
+
+
+def obstacle(view: ClusterView, server: int, fault: Fault) -> str:
+    """Return why the cluster cannot spare a server for a fault, or "" if it can."""
+    cluster = view.cluster
+    if fault is Fault.LIE and not cluster.b:
+        return "with b=0, clients would believe a lie"
+    if not cluster.t:
+        return "with t=0, every operation needs every server"
+    if cluster.resize is not None:
+        return "a resize is under way"
+    drills = [one for one in problems(view) if one.code is Code.SERVER_IN_DRILL and one.server != server]
+    if found := drills or stop_safety.obstacles(view, stop_safety.Action.STOP, server):
+        return stop_safety.describe(found)
+    if fault is Fault.LIE and len(liars := possible_liars(view) - {server}) >= cluster.b:
+        return f"b={cluster.b} allows no more liars: first mend {named('server', sorted(liars))}"
+    return ""
+
+
+def possible_liars(view: ClusterView) -> set[int]:
+    """Return the servers that count against b.  One that may run but does not answer could be in a drill."""
+    status = view.status
+    accused = [one.server for one in problems(view) if one.code in _LYING and one.server is not None]
+    unknown = [server for server in status.silent() if status.cause(server) != replicas._REFUSED]
+    return {*accused, *unknown, *status.those(lambda one: one.drill_lies)}
+
+
+def drill_pid(view: ClusterView, server: int) -> int:
+    """Return the process of a server of this machine that knows drills.  Raises LocalError."""
+    pid = processes.replica_pid(view.cluster, server)
+    replica = view.status.replicas.get(server)
+    if pid is None:
+        raise LocalError(f"server {server} does not run on this machine: run this where it does; see: qunfs status DIR")
+    if replica is None or not replica.is_ready:
+        raise LocalError(f"server {server} is not ready; see: qunfs status DIR")
+    if replica.drill is None:  # SIGUSR2 would kill it.
+        raise LocalError(f"server {server} runs a release without drills: restart it with this one")
+    return pid
+
+
+def require(view: ClusterView, server: int, fault: Fault, stage: str = "") -> int:
+    """Return the server's process if it is in this stage and can be spared.  Otherwise raise LocalError."""
+    pid = drill_pid(view, server)
+    why = obstacle(view, server, fault)
+    if view.status.replicas[server].drill != stage:
+        why = "the check has taken too long" if stage else "it is in a drill already"
+    if why:
+        raise LocalError(f"no drill on server {server}: {why}; see: qunfs status DIR")
+    return pid
+
+
+def begin(cluster: Cluster, client: str | None, server: int, fault: Fault, seconds: float) -> int:
+    """Make a server faulty for some time, and return its process.  Raises LocalError if it cannot be spared."""
+    with processes.maintenance_lock(cluster):
+        pid = require(collect_servers(cluster, client), server, fault)
+        drill_orders.send(cluster, server, pid, Order(ANNOUNCED, _ANNOUNCED_S))
+        try:
+            # Commands on several machines may all pass the first check, but the last to announce sees the others.
+            require(collect_servers(cluster, client), server, fault, ANNOUNCED)
+            drill_orders.send(cluster, server, pid, Order(fault, seconds))
+        except BaseException:
+            end(cluster, server, pid)
+            raise
+    return pid
+
+
+def watch(
+    cluster: Cluster, client: str | None, server: int, fault: Fault, seconds: float, is_done: Callable[[], bool]
+) -> str:
+    """Wait until the time is up or ``is_done``.  Return earlier, with the reason, if the drill cannot go on."""
+    end_at = time.monotonic() + seconds
+    look_at = time.monotonic() + _LOOK_S
+    while time.monotonic() < end_at and not is_done():
+        if look_at < time.monotonic() < end_at - _LOOK_S:
+            view = collect_servers(cluster, client)
+            if why := obstacle(view, server, fault):
+                return why
+            if server in view.status.those(lambda one: not one.drill) and time.monotonic() < end_at - _LOOK_S:
+                return f"server {server} was restarted, or told to stop it"
+            look_at = time.monotonic() + _LOOK_S
+        time.sleep(processes.POLL_SECONDS)
+    return ""
+
+
+def end(cluster: Cluster, server: int, pid: int) -> None:
+    """End a server's drill, unless the end of its process has done that."""
+    if processes.replica_pid(cluster, server) == pid:
+        drill_orders.send(cluster, server, pid, Order(Fault.STOP))

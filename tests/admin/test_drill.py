@@ -1,0 +1,81 @@
+"""When a drill is refused, or ended early."""
+
+from functools import cache
+
+import pytest
+
+from qunfs import cluster
+from qunfs.admin import drill
+from qunfs.host import drill_orders, processes
+from qunfs.host.drill_orders import ANNOUNCED, Fault
+from qunfs.protocol.model.errors import LocalError
+from tests.support.health_views import CASES, view_of
+
+ALL = "lie die slow"
+STOPPED = {"replicas": {0: None}, "why": {0: "Connection refused"}}
+
+
+@pytest.fixture(scope="module")
+def level(tmp_path_factory):
+    return cache(lambda b, t: cluster.create(tmp_path_factory.mktemp("drill") / "c", b=b, t=t, clients=1))
+
+
+@pytest.mark.parametrize(
+    ("b", "t", "case", "allowed"),
+    [
+        (0, 0, {}, ""),
+        (0, 1, {}, "die slow"),
+        (1, 1, {}, ALL),
+        (1, 1, STOPPED, ""),
+        (1, 1, CASES["SERVER_LIES"], ""),
+        (1, 1, CASES["SERVER_ACCUSED"], "die slow"),
+        (1, 2, STOPPED, ALL),
+        (1, 2, {"replicas": {0: None}}, "die slow"),
+        (1, 2, CASES["SERVER_LIES"], "die slow"),
+        (1, 2, {"replicas": {0: {"drill_lies": 1}}}, "die slow"),
+        (1, 2, {"replicas": {3: {"drill_lies": 1}}}, ALL),
+        (1, 2, CASES["SERVER_IN_DRILL"], ""),
+    ],
+)
+def test_a_drill_needs_a_server_to_spare(level, b, t, case, allowed):
+    view = view_of(level(b, t), **case)
+    assert [fault for fault in ALL.split() if not drill.obstacle(view, 3, Fault(fault))] == allowed.split()
+
+
+@pytest.fixture
+def orders(monkeypatch):
+    """The stages that are sent to server 3, in place of signals."""
+    sent = []
+    monkeypatch.setattr(processes, "replica_pid", lambda *_: 7)
+    monkeypatch.setattr(drill_orders, "send", lambda _cluster, _server, _pid, order: sent.append(order.stage))
+    return sent
+
+
+def show(monkeypatch, made, *answers):
+    views = (view_of(made, replicas) for replicas in answers)
+    monkeypatch.setattr(drill, "collect_servers", lambda *_: next(views))
+
+
+def test_a_drill_that_another_machine_announces_meanwhile_is_seen(level, orders, monkeypatch):
+    made = level(1, 2)
+    show(monkeypatch, made, {3: {"drill": ""}}, {3: {"drill": ANNOUNCED}, 0: {"drill": ANNOUNCED}})
+    with pytest.raises(LocalError):
+        drill.begin(made, None, 3, Fault.LIE, 5)
+    assert orders == [ANNOUNCED, Fault.STOP]
+
+
+@pytest.mark.parametrize("status", [{}, None, {"drill": "die"}, {"drill": "", "stage": "learning"}])
+def test_no_order_goes_to_a_server_that_is_old_silent_or_busy(level, orders, monkeypatch, status):
+    show(monkeypatch, level(1, 1), {3: status})
+    with pytest.raises(LocalError):
+        drill.begin(level(1, 1), None, 3, Fault.DIE, 5)
+    assert orders == []
+
+
+@pytest.mark.parametrize("later", [{3: {"drill": "die"}, 0: None}, {3: {"drill": ""}}])
+def test_the_watch_ends_when_another_server_fails_or_the_drill_is_gone(level, monkeypatch, later):
+    monkeypatch.setattr(drill, "_LOOK_S", 0)
+    show(monkeypatch, level(1, 1), {3: {"drill": "die"}}, later)
+    assert drill.watch(level(1, 1), None, 3, Fault.DIE, 3600, lambda: False)
+    with pytest.raises(StopIteration):
+        drill.collect_servers()
