@@ -14,7 +14,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import FrameType
 from typing import Any, Final, NoReturn
@@ -99,6 +99,17 @@ class System:
     mount_options: str = ""
     """The user's options for every mount of this cluster."""
     clocks: Clocks = REAL_TIME
+    more_clients: Sequence[str] = ()
+    """The clients of the mounts beside the first, if a job runs on several."""
+
+    def by_rank(self) -> "list[System]":
+        """Return this system as each of its mounts sees it."""
+        found = [self]
+        for rank, name in enumerate(self.more_clients, 1):
+            own = self.directory / f"rank-{rank}"
+            guest = GuestAccess(name, self.guest.subdir) if self.guest else None
+            found.append(replace(self, directory=own, mountpoint=own / "mnt", guest=guest))
+        return found
 
     @property
     def is_temporary(self) -> bool:

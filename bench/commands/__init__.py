@@ -36,18 +36,16 @@ from qunfs.bench.commands import (
 if TYPE_CHECKING:
     from typer._click import Context
 
-_JOBS: Final = ("run", "prepare", "config", "plain")
-"""The parameters that say what to measure, and take one value."""
-
 
 class _Benchmark(TyperCommand):
-    """A command that refuses a second job, which would silently replace the first."""
+    """A command that refuses a second value of an option, which would silently replace the first."""
 
     def parse_args(self, ctx: "Context", args: list[str]) -> list[str]:
         _, _, given = self.make_parser(ctx).parse_args(list(args))
         for option in given:
-            if option.name in _JOBS and given.count(option) > 1 and not ctx.resilient_parsing:
-                ctx.fail(f"give {option.opts[0]} once; measure each job separately, and join them with bench report")
+            takes_one = not (option.multiple or getattr(option, "is_flag", True))
+            if takes_one and given.count(option) > 1 and not ctx.resilient_parsing:
+                ctx.fail(f"give {option.opts[0]} once; for what one value cannot list, join results with bench report")
         return super().parse_args(ctx, args)
 
 
@@ -63,7 +61,7 @@ def top() -> None:
     \b
     Example:
       qunfs bench compare --faults 0-2 --quick
-      qunfs bench postmark --faults 1 --durability async
+      qunfs bench postmark --faults 1
       qunfs bench counter --faults 0-5 --clients 1,16 --json counter.json --plot plots
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.

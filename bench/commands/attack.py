@@ -68,7 +68,7 @@ def attack(
         bool, typer.Option("--quick", help=f"Finish in a few minutes, with runs of {QUICK_SECONDS:g} s.")
     ] = False,
     repeat: RepeatOption = 1,
-    durability: DurabilityOption = Durability.ASYNC,
+    durability: DurabilityOption = Durability.SYNC,
     list_kinds: Annotated[bool, typer.Option("--list", help="Describe each attack, and measure nothing.")] = False,
     place: PlaceOption = None,
     json_to: JsonOption = None,

@@ -4,22 +4,26 @@ import contextlib
 import math
 import time
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
 from functools import partial
-from itertools import count, takewhile
+from itertools import count
 from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from qunfs.bench.commands.levels import FaultyOption, UnderOption, faults_of, faulty_of
+from qunfs.bench.commands import target_options
+from qunfs.bench.commands.levels import FaultyOption, LevelsOption, UnderOption, faults_of, levels_of, listed_levels
 from qunfs.bench.commands.options import (
     FAULTS_MAX,
     FILES_MAX,
+    AlsoOption,
     ClientOption,
     FaultsOption,
     MountOption,
+    MountsOption,
     Numbers,
     PlaceOption,
     PredictOption,
@@ -28,9 +32,9 @@ from qunfs.bench.commands.options import (
 )
 from qunfs.bench.commands.output import BenchmarkProgress, Figures, make_directory, sink
 from qunfs.bench.commands.report import print_levels, print_warnings, write
-from qunfs.bench.commands.target_options import check_delays, check_options
+from qunfs.bench.commands.steady_progress import SteadyProgress
 from qunfs.cli.init import Contents
-from qunfs.cli.options import Durability, cluster_directory, duration_option
+from qunfs.cli.options import Durability, cluster_directory
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
 
@@ -38,6 +42,7 @@ if TYPE_CHECKING:
     from qunfs.bench.clocks import Machines
     from qunfs.bench.levels.fault_run_scheduler import Plan
     from qunfs.bench.levels.faults import FaultInjector
+    from qunfs.bench.levels.forecast import Forecast
     from qunfs.bench.levels.user_command import UserCommand
     from qunfs.bench.system import System
 
@@ -46,7 +51,8 @@ OUT: Final = Path("bench-results")
 ALL_LEVELS: Final = Numbers(range(6))
 assert ALL_LEVELS[-1] <= FAULTS_MAX
 ALL_FAULTS: Final = "healthy,dead,lying"
-_NOT_IN_THE_PAPER: Final = ("faulty", "contents", "cluster", "run", "mount_options", "delay")
+_NOT_IN_THE_PAPER: Final = ("faulty", "pairs", "contents", "cluster", "run", "mount_options", "also", "delay")
+_ONLY_WITH_RUN: Final = ("run", "prepare", "mounts", "metric")
 _OUTPUTS: Final = "command-output"
 _FILES: Final = (_OUTPUTS, "report.html", *(f"levels.{kind}" for kind in ("json", "csv", "md", "png", "svg")))
 _PAPER_PLOTS: Final = (
@@ -73,19 +79,20 @@ _PREDICTION_SHARE: Final = 0.5
 """Length of the prediction's time slices, relative to the measured ones, which cover counters too."""
 
 
+class MetricKind(StrEnum):
+    """What a job's own figure is."""
+
+    RATE = "rate"
+    TIME = "time"
+
+
 def compare(
     context: typer.Context,
     faults: FaultsOption = ALL_LEVELS,
     quick: Annotated[
         bool, typer.Option("--quick", help="Up to a minute for each level instead of fifteen: short runs.")
     ] = False,
-    durability: Annotated[
-        Durability,
-        typer.Option(
-            help="Durability in the paper's benchmarks (async by default), or with --run (sync). The table uses sync.",
-            show_default=False,
-        ),
-    ] = Durability.ASYNC,
+    durability: target_options.DurabilitiesOption = None,
     out: Annotated[Path, typer.Option("--out", metavar="DIR", help="Where results, plots and the report go.")] = OUT,
     place: PlaceOption = None,
     json_to: Annotated[
@@ -97,7 +104,7 @@ def compare(
     ] = None,
     faulty: FaultyOption = None,
     under: UnderOption = ALL_FAULTS,
-    contents: Annotated[Contents, typer.Option(help="Where files' bytes are kept.")] = Contents.LOCAL,
+    contents: target_options.ContentsOption = None,
     cluster: Annotated[
         list[Path] | None,
         typer.Option(
@@ -136,20 +143,36 @@ def compare(
         str | None, typer.Option(metavar="COMMAND", help="Run this before each --run, untimed, in the same directory.")
     ] = None,
     mount_options: MountOption = None,
-    delay: Annotated[
-        float,
-        duration_option(unit="ms", metavar="MS", help="Added to each round trip to the servers."),
-    ] = 0.0,
+    also: AlsoOption = None,
+    delay: target_options.DelayOption = None,
     predict: PredictOption = True,
+    pairs: LevelsOption = None,
+    mounts: MountsOption = 1,
+    warm: Annotated[
+        bool, typer.Option("--warm", help="Do not mount anew after --prepare, so keep its caches.")
+    ] = False,
+    metric: Annotated[
+        str | None,
+        typer.Option(metavar="REGEX", help="Compare this number in the output of --run, as in 'ops/s: ([0-9.]+)'."),
+    ] = None,
+    metric_is: Annotated[
+        MetricKind | None,
+        typer.Option(
+            help="A rate adds up over mounts; of a time, less is better. By default the pattern's words tell."
+        ),
+    ] = None,
 ) -> None:
     """Compare the performance of fault levels.
 
     The levels are measured alternately with PostMark on a mount and with counters, healthy and with dead or lying
     servers.  Speeds come from many time slices, and stalls from longer runs.  A further column predicts the speed if
-    each server had its own machine.  Unless -t, -o, --contents, --delay or --cluster is given, the paper's other
-    benchmarks run too, compared with PBFT.
+    each server had its own machine.  The paper's other benchmarks run too, compared with PBFT, unless you choose
+    t, mount options, contents, a delay, a cluster or both durabilities.
 
-    With --run, only your command is measured.  It must succeed, and use files in its working directory.
+    With --run, only your command is measured.  It must succeed, and use files in its working directory.  With --mounts,
+    all mounts share that directory, contents are replicated by default, and each job has its number in QUNFS_RANK.
+
+    Each combination of --durability, --contents, --delay and --also is measured, one after the other.
 
     The report, plots, CSV and JSON go to a directory, in which earlier results are moved to earlier-N.
 
@@ -157,101 +180,208 @@ def compare(
     Example:
       qunfs bench compare --faults 0-3 --quick
       qunfs bench compare --faults 0-2 --run 'postmark ~/mail.pmrc'
-      qunfs bench compare --faults 1,2 -t 2 --contents replicated --out results
+      qunfs bench compare --levels 1:1,1:2,2:2 --contents replicated --out results
+      qunfs bench compare -b 0-2 --mounts 4 --run ~/agent --metric 'ops/s: ([0-9.]+)'
       qunfs bench compare --cluster small --cluster large --quick
 
     Exit codes: 0 measured, 1 failed (one line says why), 2 wrong usage, 130 interrupted.
     """
-    from qunfs.bench.harness.existing_cluster import existing_system
-    from qunfs.bench.harness.replicas import observed
-    from qunfs.bench.harness.result_format import document, save
+    from qunfs.bench.harness.result_format import document
     from qunfs.bench.levels import fault_run_scheduler
-    from qunfs.bench.levels.faults import FaultInjector
+    from qunfs.bench.levels.metric import JobMetric
     from qunfs.bench.levels.user_command import UserCommand
-    from qunfs.bench.system import interruptible, temporary_replicas
+    from qunfs.bench.system import interruptible
     from qunfs.host.fuse_checks import require_fuse
 
-    refuse_beside_cluster(context)
-    if not (run or "").strip() and given_of(context, ["run", "prepare"]):
-        raise typer.BadParameter("give the command to time with --run")
-    if run and (flags := given_of(context, ["files", "transactions"])):
-        raise typer.BadParameter(f"--run replaces the usual PostMark: leave out {flags[0]}")
-    unlike_the_paper = given_of(context, _NOT_IN_THE_PAPER)
-    in_table = durability.value if run and given_of(context, ["durability"]) else "sync"
-    if unlike_the_paper and not run and given_of(context, ["durability"]):
-        raise typer.BadParameter(f"{unlike_the_paper[0]} leaves out the paper's benchmarks: leave out --durability")
-    names = faults_of(faults, faulty, "healthy" if cluster else under)
+    _refuse_contradictions(context, run)
+    levels = levels_of(faults, faulty) if pairs is None else listed_levels(context, pairs)
+    names = faults_of(levels, "healthy" if cluster else under)
+    if mounts > 1:  # A client cannot read another's local contents.
+        contents = contents or [Contents.REPLICATED]
+    options = ",".join(mount_options or ())
+    clusters = target_options.Clusters(
+        levels, durability, contents, delay, cluster or (), client, place, names, options, mounts
+    )
+    settings = _each_setting(clusters, also or ())
     plan = fault_run_scheduler.QUICK if quick else fault_run_scheduler.FULL
     if repeat:
         timing, turns_s = replace(plan.timing, repeat=repeat), plan.short_turns_s * max(1, repeat / plan.timing.repeat)
         plan = replace(plan, timing=timing, short_turns_s=turns_s, seconds_per_level=math.inf)
     plan = replace(plan, postmark=(files or plan.postmark[0], transactions or plan.postmark[1]))
-    check_delays([delay])
-    check_options({"": (options := ",".join(mount_options or ()))})
+    job = None
     if run:
         require_fuse()
+        figure = None if metric is None else JobMetric(metric, metric_is)
+        job = UserCommand(run, prepare or "", out / _OUTPUTS, mounts, figure, is_warm=warm)
+    has_paper = len(settings) == 1 and not given_of(context, _NOT_IN_THE_PAPER)
     make_directory(out)
-    with interruptible(), sink(json_to, plot_to) as target, BenchmarkProgress() as view:
+    with interruptible(), sink(json_to, plot_to) as target, SteadyProgress() as view:
         if why_not := None if run else fault_run_scheduler.why_no_postmark():
             say(f"PostMark is left out: {why_not}")
-        systems = [existing_system(one, client, place, view.step, to_mount=not why_not) for one in cluster or ()] or [
-            temporary_replicas(b, in_table, place, view.of(b), contents=contents.value, t=t, delay_ms=delay)
-            for b in faults
-            for t in faulty_of(b, faulty)
-        ]
-        tolerated = [(0, 0)] * len(systems) if cluster else [(b, t) for b in faults for t in faulty_of(b, faulty)]
-        states = sum(bool({"dead": t, "lying": b}.get(name, 1)) for b, t in tolerated for name in names)
-        predict = predict and not (cluster or why_not) and states > 1 and "healthy" in names
-        say(_forecast(plan, states, len(systems), bool(run), not (quick or unlike_the_paper), predict))
-        began, budget_s = time.monotonic(), plan.seconds_per_level * len(systems)
-        until = began + budget_s
-        with contextlib.ExitStack() as stack:
-            running = [replace(stack.enter_context(one), mount_options=options) for one in systems]
-            injectors = [FaultInjector(one, stack.enter_context(observed(one))) for one in running]
-            with_paper = _move_aside(out, not unlike_the_paper, view)
-            if plot_to is not None:
-                _move_aside(plot_to, with_paper, view, (".png", ".svg"))
-            if run:
-                job = UserCommand(run, prepare or "", out / _OUTPUTS, injectors)
-                levels = _command(job, injectors, names, plan, quick, out, view)
-            else:
-                levels = _levels(
-                    injectors, names, plan, quick, why_not, out, view, began + _TABLE_TIME_SHARE * budget_s
-                )
-        if predict:
-            began = time.monotonic()
-            _predict(levels["results"], running, names, plan, job if run else None, view)
-            until += time.monotonic() - began
-        save(levels, out / "levels.json")
-        others = (
-            [] if unlike_the_paper else _paper_benchmarks(faults, quick, until, why_not, durability, place, out, view)
-        )
-        _write_reports([levels, *others], out, plot_to or out, view)
-        every = [one for made in others or [levels] for one in made["results"]]
-        shared = ("quick", "without_postmark", "loads", "missed", "turns", "plain_seconds")
-        about = {name: levels[name] for name in shared if name in levels}
-        target.only_json(document("compare", every, **about, levels=levels["results"]))
+        comparison = _Comparison(plan, quick, why_not, job, out, plot_to, has_paper, view)
+        spare_s = comparison.measure(settings, predict)
+        ours, others = comparison.documents, []
+        if has_paper:
+            others = _paper_benchmarks(faults, quick, spare_s, why_not, clusters.settings()[0][0], place, out, view)
+        _write_reports([*ours, *others], out, plot_to or out, view)
+        every = [one for made in others or ours for one in made["results"]]
+        shared = ["quick", "without_postmark", "loads", "missed", "plain_seconds"] + ["turns"] * (len(ours) == 1)
+        about = {name: ours[0][name] for name in shared if name in ours[0]}
+        target.only_json(document("compare", every, **about, levels=[one for made in ours for one in made["results"]]))
         if target.wants_table:
-            print_levels([levels, *others])
+            print_levels([*ours, *others])
         else:
-            print_warnings([levels])
+            print_warnings(ours)
 
 
-def _forecast(plan: "Plan", states: int, levels: int, has_command: bool, has_paper: bool, predict: bool) -> str:
-    """Return a sentence on how long the comparison will take.  The rates are rough ones, for two cores."""
-    runs = states * plan.timing.repeat
-    if has_command:
-        runs *= 1 + predict
-        on_mounts = f"{runs} run{'s' * (runs > 1)} of the command on mounts"
-        return f"this takes {on_mounts}, {plan.timing.repeat} in a plain directory, and about {_minutes(4 * runs)} more"
-    run_s = 4 + sum(plan.postmark) / 60 + len(plan.clients) * (2 + plan.timing.seconds)
-    turns_s = min(states * plan.short_turns_s, max(0, levels * plan.seconds_per_level - runs * run_s))
-    turns_s += predict * states * (4 + _PREDICTION_SHARE * plan.short_turns_s)
-    return f"this takes about {_minutes(runs * run_s + turns_s + 400 * levels * has_paper)}, or more on a slow network"
+def _refuse_contradictions(context: typer.Context, run: str | None) -> None:
+    """Raise typer.BadParameter for an option that would have no effect."""
+    refuse_beside_cluster(context)
+    if not (run or "").strip() and given_of(context, _ONLY_WITH_RUN):
+        raise typer.BadParameter("give the command to time with --run")
+    if run and (flags := given_of(context, ["files", "transactions"])):
+        raise typer.BadParameter(f"--run replaces the usual PostMark: leave out {flags[0]}")
+    for name, needed in (("warm", "prepare"), ("metric_is", "metric")):
+        if (flags := given_of(context, [name])) and not given_of(context, [needed]):
+            raise typer.BadParameter(f"{flags[0]} is for --{needed}: give that too")
 
 
-def _minutes(seconds: float) -> str:
-    return "1 minute" if seconds <= 60 else f"{math.ceil(seconds / 60):,} minutes"
+def _each_setting(clusters: target_options.Clusters, also: Sequence[str]) -> list[target_options.Clusters]:
+    """Split the clusters into groups that differ only in their level.  Raises LocalError for a wrong mount option."""
+    from qunfs.bench.harness.mounting import variants_of
+
+    variants = variants_of(also, clusters.mount_options)
+    target_options.check_options(variants)
+    return [
+        replace(clusters, durabilities=[durability], contents=[contents], delays_ms=[delay], mount_options=options)
+        for durability, contents, delay in clusters.settings()
+        for options in dict.fromkeys(variants.values())
+    ]
+
+
+@dataclass(slots=True)
+class _Comparison:
+    """The measurement of the fault levels, by the user's ``job`` or else by PostMark and counters."""
+
+    plan: "Plan"
+    quick: bool
+    without_postmark: str | None
+    job: "UserCommand | None"
+    out: Path
+    plot_to: Path | None
+    has_paper: bool
+    view: BenchmarkProgress
+    documents: list[dict[str, Any]] = field(default_factory=list)
+    """The results.  Time slices belong to one setting, so without a job each setting has a document of its own."""
+
+    def measure(self, settings: Sequence[target_options.Clusters], predict: bool) -> float:
+        """Measure one setting after the other, and return the seconds that are left of the last one's time budget."""
+        from qunfs.bench.levels import prediction
+        from qunfs.bench.levels.faults import victim_count
+        from qunfs.bench.levels.forecast import Forecast
+
+        first, plan, view = settings[0], self.plan, self.view
+        levels = [(0, 0)] * len(first.existing) or first.levels
+        states = sum(name == "healthy" or bool(victim_count(name, *one)) for one in levels for name in first.faults)
+        predict = predict and not (first.existing or self.without_postmark) and states > 1 and "healthy" in first.faults
+        budget_s = plan.seconds_per_level * len(levels)
+        forecast = Forecast(view.done, [one.settings()[0][2] for one in settings], plan.timing.repeat, predict)
+        forecast.last_s = self.has_paper * plan.paper_s * len(levels)
+        if not self.job and "healthy" in first.faults:
+            forecast.slices_s = plan.short_turns_s * states, _PREDICTION_SHARE * plan.short_turns_s * states
+        view.done("the first round will tell how long this takes")
+        for number, clusters in enumerate(settings, 1):
+            if len(settings) > 1:
+                view.done(f"setting {number} of {len(settings)}")
+            began = time.monotonic()
+            with clusters.started(view, to_mount=not self.without_postmark) as running:
+                start_s = time.monotonic() - began
+                if number == 1:
+                    self._begin(running[0].system.scratch)
+                forecast.predicts = predict and not prediction.why_not(self.job, clusters.mounts)
+                forecast.begin_rounds(start_s)
+                if self.job:
+                    records = self._command(self.job, running, clusters.faults, forecast)
+                else:
+                    records = self._levels(running, clusters.faults, forecast, began + _TABLE_TIME_SHARE * budget_s)
+            spare_s = began + budget_s - time.monotonic()
+            if predict:
+                _predict(records, [one.system for one in running], clusters.faults, plan, self.job, view)
+            self._save()
+            del forecast.delays_ms[0]
+        return spare_s
+
+    def _begin(self, scratch: Path) -> None:
+        """Make room for the results, and time any job in a plain directory."""
+        with_paper = _move_aside(self.out, self.has_paper, self.view)
+        if self.plot_to is not None:
+            _move_aside(self.plot_to, with_paper, self.view, (".png", ".svg"))
+        if job := self.job:
+            self.view.done(f"the command's output goes to {self.out / _OUTPUTS}")
+            self.view.step("in a plain directory")
+            if not all(job.plain_seconds(scratch) for _ in range(self.plan.timing.repeat)):
+                self.view.done("the command fails in a plain directory")
+
+    def _save(self) -> None:
+        from qunfs.bench.harness.result_format import save
+
+        number = len(self.documents)
+        save(self.documents[-1], self.out / ("levels.json" if number == 1 else f"levels-{number}.json"))
+
+    def _document(self, records: Sequence[dict[str, Any]], loads: Sequence[int], missed: list[str]) -> dict[str, Any]:
+        from qunfs.bench.harness.result_format import document
+
+        about = {"quick": self.quick, "without_postmark": self.without_postmark, "loads": loads, "missed": missed}
+        return document("levels", records, **about, turns=None)
+
+    def _command(
+        self, job: "UserCommand", levels: "Sequence[FaultInjector]", faults: Sequence[str], forecast: "Forecast"
+    ) -> list[dict[str, Any]]:
+        """Time the user's command at each level, and return the records.  Each round saves them."""
+        earlier = [one for made in self.documents for one in made["results"]]
+        plain_s = round(median(seconds for seconds, _ in job.plain_runs), 5) if job.plain_runs else None
+        for number, records in enumerate(_rounds(job, levels, faults, self.plan, self.view.step), 1):
+            self.documents = [self._document([*earlier, *records], loads=[], missed=[]) | {"plain_seconds": plain_s}]
+            self._save()
+            forecast.end_round(number, records)
+        return records
+
+    def _levels(
+        self, levels: "Sequence[FaultInjector]", faults: Sequence[str], forecast: "Forecast", until: float
+    ) -> list[dict[str, Any]]:
+        """Measure the levels with PostMark and counters, and return the records.  Each round saves them."""
+        from qunfs.bench.harness.result_format import HEALTHY
+        from qunfs.bench.levels import fault_run_scheduler, interleaved_comparison
+
+        plan, view, earlier = self.plan, self.view, self.documents
+        trials = fault_run_scheduler.trials_of(plan, view.progress, with_postmark=not self.without_postmark)
+        missed: list[str] = []
+        slices_s = plan.short_turns_s * sum(len(one.among(faults)) for one in levels)
+
+        def on_miss(turn: str) -> None:
+            missed.append(turn)
+            view.done(f"left out: {turn}: the run was too short for the fault to show")
+
+        rounds = fault_run_scheduler.rounds(
+            levels, faults, trials, plan.timing, view.step, until, on_miss, by_level=True
+        )
+        for number, records in enumerate(rounds, 1):
+            self.documents = [*earlier, self._document(records, loads=plan.clients, missed=missed)]
+            self._save()
+            slices_s = min(slices_s, until - time.monotonic())
+            if forecast.slices_s:
+                forecast.slices_s = slices_s, forecast.slices_s[1]
+            forecast.end_round(number, records)
+        if not records:
+            raise LocalError("no fault had any effect in any run; leave out --quick")
+        # The time slices need a healthy baseline, so a user's cluster with dead servers keeps its longer runs' figures.
+        if HEALTHY in faults and not any(one.get("cluster") and one["struck"] for one in records):
+            files = None if self.without_postmark else plan.postmark[0]
+            turns = interleaved_comparison.compare_under(faults, levels, plan.clients, files, slices_s, view.step)
+            if all(one.system.is_temporary or all(one.servers.ask()) for one in levels):
+                self.documents[-1]["turns"] = turns
+                self._save()
+        return records
 
 
 def _move_aside(out: Path, with_paper: bool, view: BenchmarkProgress, suffixes: tuple[str, ...] = ("",)) -> bool:
@@ -277,51 +407,29 @@ def _move_aside(out: Path, with_paper: bool, view: BenchmarkProgress, suffixes: 
     return "counter.json" in names
 
 
-def _command(
+def _rounds(
     job: "UserCommand",
     levels: "Sequence[FaultInjector]",
-    faults: list[str],
+    faults: Sequence[str],
     plan: "Plan",
-    quick: bool,
-    out: Path,
-    view: BenchmarkProgress,
-) -> dict[str, Any]:
-    """Time the user's command at each level, and return the results.  Each round saves them."""
-    from qunfs.bench.harness.result_format import document, save
-
-    view.step("in a plain directory")
-    each_s = [*takewhile(bool, (job.plain_seconds(levels[0].system.scratch) for _ in range(plan.timing.repeat)))]
-    plain = {"plain_seconds": median(filter(None, each_s)) if each_s else None}
-    if not each_s:
-        view.done(f"the command has no time for a plain directory, because it fails there: see {out / _OUTPUTS}")
-    for records in _rounds(job, levels, faults, plan, view.step):
-        made = document("levels", records, quick=quick, without_postmark=None, loads=[], missed=[], turns=None, **plain)
-        save(made, out / "levels.json")
-    view.done(f"the command's output is in {out / _OUTPUTS}")
-    return made
-
-
-def _rounds(
-    job: "UserCommand", levels: "Sequence[FaultInjector]", faults: list[str], plan: "Plan", tell: Callable[[str], None]
+    tell: Callable[[str], None],
 ) -> Iterator[list[dict[str, Any]]]:
-    """Run the user's command in rounds, and say how long that will still take."""
+    """Run the user's command in rounds, and yield the records so far after each."""
     from qunfs.bench.levels.fault_run_scheduler import rounds
 
-    timing = replace(plan.timing, attempts=1)
-    numbers, total, began = count(), timing.repeat * sum(len(one.among(faults)) for one in levels), time.monotonic()
+    numbers, total = count(1), plan.timing.repeat * sum(len(one.among(faults)) for one in levels)
 
     def step(what: str) -> None:
-        done = next(numbers)
-        left = f"; about {_minutes((time.monotonic() - began) / done * (total - done))} left" if done else ""
-        tell(f"{what} ({done + 1} of {total}{left})")
+        tell(f"{what} ({next(numbers)} of {total})")
 
-    return rounds(levels, faults, {"command": job.trial}, timing, step, by_level=True)
+    job.use(levels)
+    return rounds(levels, faults, {"command": job.trial}, replace(plan.timing, attempts=1), step, by_level=True)
 
 
 def _predict(
     records: list[dict[str, Any]],
     systems: "Sequence[System]",
-    faults: list[str],
+    faults: Sequence[str],
     plan: "Plan",
     job: "UserCommand | None",
     view: BenchmarkProgress,
@@ -338,7 +446,6 @@ def _predict(
                 seconds = _PREDICTION_SHARE * plan.short_turns_s * sum(len(one.among(faults)) for one in levels)
                 prediction.add_from_turns(ours, levels, faults, plan.postmark[0], seconds, step)
             else:
-                job.use(levels)
                 *_, clocked = _rounds(job, levels, faults, plan, step)
                 prediction.add_from_runs(ours, clocked, partial(prediction.doubt_about, job))
 
@@ -346,51 +453,10 @@ def _predict(
     prediction.predict(ours, run, job)
 
 
-def _levels(
-    levels: "Sequence[FaultInjector]",
-    faults: list[str],
-    plan: "Plan",
-    quick: bool,
-    why_not: str | None,
-    out: Path,
-    view: BenchmarkProgress,
-    until: float,
-) -> dict[str, Any]:
-    """Measure clusters of each fault tolerance for the main table, and return the results.  Each round saves them."""
-    from qunfs.bench.harness.result_format import HEALTHY, document, save
-    from qunfs.bench.levels import fault_run_scheduler, interleaved_comparison
-
-    trials = fault_run_scheduler.trials_of(plan, view.progress, with_postmark=not why_not)
-    missed: list[str] = []
-
-    def on_miss(turn: str) -> None:
-        missed.append(turn)
-        view.done(f"left out: {turn}: the run was too short for the fault to show")
-
-    for records in fault_run_scheduler.rounds(
-        levels, faults, trials, plan.timing, view.step, until, on_miss, by_level=True
-    ):
-        made = document(
-            "levels", records, quick=quick, without_postmark=why_not, loads=plan.clients, missed=missed, turns=None
-        )
-        save(made, out / "levels.json")
-    if not records:
-        raise LocalError("no fault had any effect in any run; leave out --quick")
-    # The time slices need a healthy baseline, so a user's cluster with dead servers keeps its longer runs' figures.
-    if HEALTHY in faults and not any(one.get("cluster") and one["struck"] for one in records):
-        files, states = None if why_not else plan.postmark[0], {one for its in levels for one in its.among(faults)}
-        seconds = min(plan.short_turns_s * len(levels) * len(states), until - time.monotonic())
-        turns = interleaved_comparison.compare_under(faults, levels, plan.clients, files, seconds, view.step)
-        if all(one.system.is_temporary or all(one.servers.ask()) for one in levels):
-            made |= {"turns": turns}
-            save(made, out / "levels.json")
-    return made
-
-
 def _paper_benchmarks(
     faults: Numbers,
     quick: bool,
-    until: float,
+    spare_s: float,
     why_not: str | None,
     durability: Durability,
     place: Path | None,
@@ -401,7 +467,7 @@ def _paper_benchmarks(
     from qunfs.bench.harness.result_format import document, save
     from qunfs.bench.paper_suite import FULL, QUICK, PaperBenchmarkSuite, ProgressCallbacks
 
-    plan = replace(QUICK if quick else FULL, skip_after_s=until - time.monotonic())
+    plan = replace(QUICK if quick else FULL, skip_after_s=spare_s)
     tell = ProgressCallbacks(view.step, view.progress, lambda one: view.progress(in_a_line(one)))
     comparison = PaperBenchmarkSuite(
         replace(plan, through_fuse=None) if why_not else plan, durability.value, place, tell

@@ -28,7 +28,7 @@ def contention(
     seconds: SecondsOption = 5.0,
     warm_up: WarmUpOption = 1.0,
     repeat: RepeatOption = 1,
-    durability: DurabilityOption = Durability.ASYNC,
+    durability: DurabilityOption = Durability.SYNC,
     attempts: AttemptsOption = 3,
     place: PlaceOption = None,
     json_to: JsonOption = None,

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from qunfs.bench.commands.levels import FaultyOption, UnderOption, fault_columns, faults_of, faulty_of
+from qunfs.bench.commands.levels import FaultyOption, UnderOption, fault_columns, faults_of, faulty_of, levels_of
 from qunfs.bench.commands.options import (
     ONE_FAULT,
     ONE_TO_PEAK,
@@ -43,7 +43,7 @@ def counter(
     operation: Annotated[
         CounterOperation, typer.Option(help="Increment is an update, fetch a query.")
     ] = CounterOperation.INCREMENT,
-    durability: DurabilityOption = Durability.ASYNC,
+    durability: DurabilityOption = Durability.SYNC,
     processes: Annotated[
         int, typer.Option(min=0, max=64, metavar="P", help="Client processes; 0: one for every 32 clients.")
     ] = 0,
@@ -101,7 +101,7 @@ def counter(
         raise typer.BadParameter("--details has variants of its own: leave out --counters and --pbft")
     if (details or pbft) and (faulty or under):
         raise typer.BadParameter("--details and --pbft compare healthy servers with t=b: leave out -t and --under")
-    fault_names = faults_of(faults, faulty, under)
+    fault_names = faults_of(levels_of(faults, faulty), under)
     if pbft and 0 in faults:
         raise typer.BadParameter("--pbft needs --faults of at least 1")
     if counters > max(clients):

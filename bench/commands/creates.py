@@ -30,7 +30,7 @@ def creates(
     seconds: SecondsOption = 3.0,
     warm_up: WarmUpOption = 0.5,
     repeat: RepeatOption = 1,
-    durability: DurabilityOption = Durability.ASYNC,
+    durability: DurabilityOption = Durability.SYNC,
     attempts: AttemptsOption = 3,
     place: PlaceOption = None,
     json_to: JsonOption = None,

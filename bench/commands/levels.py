@@ -5,7 +5,7 @@ from typing import Annotated, Final
 
 import typer
 
-from qunfs.bench.commands.options import Numbers, chosen, faults
+from qunfs.bench.commands.options import Numbers, chosen, faults, given_of
 from qunfs.bench.commands.output import Column, Figures, field, number
 
 FaultyOption = Annotated[
@@ -22,8 +22,13 @@ UnderOption = Annotated[
     typer.Option(
         "--under",
         metavar="FAULTS",
-        help="States to measure, with commas: healthy, dead (T servers die during the run), lying (B begin to lie).",
+        help="States to measure, with commas: healthy, dead (T servers die during the run), lying (B begin to lie), "
+        "lying+dead (B lie and T-B die).",
     ),
+]
+LevelsOption = Annotated[
+    str | None,
+    typer.Option("--levels", metavar="B:T,...", help="Levels as pairs, such as 1:1,1:2,2:2, in place of -b and -t."),
 ]
 
 
@@ -32,19 +37,40 @@ def faulty_of(b: int, faulty: Sequence[int] | None) -> list[int]:
     return [t for t in faulty or [b] if t >= b]
 
 
-def faults_of(malevolent: Sequence[int], faulty: Sequence[int] | None, under: str | None) -> list[str]:
-    """Parse ``--under``, and return the fault names in the order in which they run.
-
-    Raises typer.BadParameter if the values of b and t do not fit each other or cannot tolerate those faults.
-    """
-    from qunfs.bench.harness.result_format import DEAD, FAULTS, HEALTHY
-
+def levels_of(malevolent: Sequence[int], faulty: Sequence[int] | None) -> list[tuple[int, int]]:
+    """Return the pairs of b and t that ``--faults`` and ``-t`` ask for.  Raises typer.BadParameter."""
     if not faulty_of(max(malevolent), faulty):
         raise typer.BadParameter(f"malevolent servers count as faulty: give -t {max(malevolent)} or more")
+    return [(b, t) for b in malevolent for t in faulty_of(b, faulty)]
+
+
+def listed_levels(context: typer.Context, text: str) -> list[tuple[int, int]]:
+    """Parse ``--levels`` into pairs of b and t, the lowest first.  Raises typer.BadParameter."""
+    for flag in given_of(context, ["faults", "faulty"]):
+        raise typer.BadParameter(f"--levels gives both b and t: leave out {flag}")
+    found = set()
+    for pair in text.split(","):
+        b, colon, t = pair.partition(":")
+        found.update(levels_of(faults(b), faults(t) if colon else None))
+    return sorted(found)
+
+
+def faults_of(levels: Sequence[tuple[int, int]], under: str | None) -> list[str]:
+    """Parse ``--under``, and return the fault names in the order in which they run.
+
+    Raises typer.BadParameter if a level would not be measured, or if none tolerates liars and crashes together.
+    """
+    from qunfs.bench.harness.result_format import FAULTS, HEALTHY, LYING_AND_DEAD
+    from qunfs.bench.levels.faults import victim_count
+
     names = [] if under is None else chosen(under, FAULTS, "fault")
-    b = min(malevolent)
-    if names and HEALTHY not in names and not b and not (DEAD in names and min(faulty_of(b, faulty))):
-        raise typer.BadParameter("b=0 tolerates no such fault: add healthy to --under, or a higher level to --faults")
+    if LYING_AND_DEAD in names and not any(victim_count(LYING_AND_DEAD, *level) for level in levels):
+        raise typer.BadParameter(
+            f"{LYING_AND_DEAD} needs a level with more faulty servers than liars, such as -b 1 -t 2"
+        )
+    for b, t in levels:
+        if names and HEALTHY not in names and not any(victim_count(name, b, t) for name in names):
+            raise typer.BadParameter(f"b={b} tolerates no such fault at t={t}: add healthy to --under, or leave it out")
     return [name for name in FAULTS if name in names]
 
 

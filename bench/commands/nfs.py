@@ -20,7 +20,7 @@ def nfs(
     faults: FaultsOption = ONE_FAULT,
     count: CountOption = 500,
     repeat: RepeatOption = 1,
-    durability: DurabilityOption = Durability.ASYNC,
+    durability: DurabilityOption = Durability.SYNC,
     attempts: AttemptsOption = 3,
     place: PlaceOption = None,
     json_to: JsonOption = None,

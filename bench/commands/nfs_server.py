@@ -30,7 +30,7 @@ def nfs_server(
     seconds: SecondsOption = 2.0,
     warm_up: WarmUpOption = 0.2,
     repeat: RepeatOption = 1,
-    durability: DurabilityOption = Durability.ASYNC,
+    durability: DurabilityOption = Durability.SYNC,
     attempts: AttemptsOption = 3,
     place: PlaceOption = None,
     json_to: JsonOption = None,

@@ -80,7 +80,9 @@ def refuse_beside_cluster(context: typer.Context, names: Sequence[str] = ()) -> 
     The options that configure a temporary cluster conflict with it, and so do the parameters in ``names``.
     """
     if given_of(context, ["cluster"]):
-        for flag in given_of(context, ["faults", "durability", "contents", "delay", "faulty", "under", *names]):
+        for flag in given_of(
+            context, ["faults", "durability", "contents", "delay", "faulty", "pairs", "under", *names]
+        ):
             raise typer.BadParameter(f"--cluster measures that cluster as it is: leave out {flag}")
     elif given_of(context, ["client"]):
         raise typer.BadParameter("--client names a client of --cluster: give that too")
@@ -125,6 +127,9 @@ AlsoOption = Annotated[
 ]
 MountOption = Annotated[
     list[str] | None, typer.Option("-o", metavar="OPTS", help="Options for the mounts, such as writeback.")
+]
+MountsOption = Annotated[
+    int, typer.Option("--mounts", min=1, max=64, metavar="N", help="Run the job on N mounts at once, each a client.")
 ]
 TimeoutOption = Annotated[
     float,

@@ -1,15 +1,13 @@
 """``qunfs bench postmark``: run the PostMark mail server benchmark (paper, Table 4)."""
 
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
-from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
 from qunfs.bench.commands import target_options
-from qunfs.bench.commands.levels import FaultyOption, UnderOption, faults_of
+from qunfs.bench.commands.levels import FaultyOption, LevelsOption, UnderOption, faults_of, levels_of, listed_levels
 from qunfs.bench.commands.options import (
     ONE_FAULT,
     AlsoOption,
@@ -20,6 +18,7 @@ from qunfs.bench.commands.options import (
     FilesOption,
     JsonOption,
     MountOption,
+    MountsOption,
     PlaceOption,
     PlotOption,
     PredictOption,
@@ -29,7 +28,8 @@ from qunfs.bench.commands.options import (
     refuse_beside_cluster,
 )
 from qunfs.bench.commands.output import BenchmarkProgress, Column, Figures, field, number, sink, throughput
-from qunfs.cli.options import Durability, DurabilityOption
+from qunfs.bench.commands.steady_progress import SteadyProgress
+from qunfs.cli.options import Durability
 from qunfs.cli.output import say
 from qunfs.protocol.model.errors import LocalError
 
@@ -53,6 +53,8 @@ ONLY_WITH_A_MOUNT: Final = (
     "faulty",
     "under",
     "mount_options",
+    "pairs",
+    "mounts",
 )
 ONLY_WITH_REPLICAS: Final = ("faults", "durability", "direct", *ONLY_WITH_A_MOUNT, "place", "plot_to")
 
@@ -60,7 +62,7 @@ ONLY_WITH_REPLICAS: Final = ("faults", "durability", "direct", *ONLY_WITH_A_MOUN
 def postmark(
     context: typer.Context,
     faults: FaultsOption = ONE_FAULT,
-    durability: DurabilityOption = Durability.ASYNC,
+    durability: target_options.DurabilitiesOption = None,
     files: FilesOption = FILES,
     transactions: Annotated[int, typer.Option(min=10, metavar="N", help="Number of transactions.")] = TRANSACTIONS,
     direct: Annotated[
@@ -101,6 +103,8 @@ def postmark(
     ] = None,
     mount_options: MountOption = None,
     predict: PredictOption = True,
+    pairs: LevelsOption = None,
+    mounts: MountsOption = 1,
 ) -> None:
     """Run PostMark.
 
@@ -109,6 +113,7 @@ def postmark(
     without a mount.  With --directory, PostMark runs in any directory.  With --config, the counts are not checked,
     but each complaint of PostMark is an error.  With several fault levels, it gives the share of the speed that each
     keeps and the milliseconds that it adds to a transaction, and runs again to predict both for a machine per server.
+    With --mounts, each mount runs the whole workload in a directory of its own.
 
     \b
     Example:
@@ -122,15 +127,16 @@ def postmark(
     """
     _refuse_contradictions(context, plain, direct)
     refuse_beside_cluster(context)
-    fault_names = faults_of(faults, faulty, under)
+    levels = levels_of(faults, faulty) if pairs is None else listed_levels(context, pairs)
     options = ",".join(mount_options or ())
     target_options.check_options({"": options})
+    existing = [cluster] if cluster else []
     clusters = target_options.Clusters(
-        [durability], contents, delay, cluster, client, place, faulty, fault_names, options
+        levels, durability, contents, delay, existing, client, place, faults_of(levels, under), options, mounts
     )
     others = target_options.rivals_of(rival)
-    if also and not floor:
-        raise typer.BadParameter("--also adds a mount to those of --floor: give that too")
+    if mounts > 1 and (flags := given_of(context, ["floor", "rival"])):
+        raise typer.BadParameter(f"--mounts would load only qunfs with several clients: leave out {flags[0]}")
     from qunfs.bench.harness.result_format import document
     from qunfs.bench.harness.targets import set_level_shares
     from qunfs.bench.report import added_time
@@ -145,23 +151,18 @@ def postmark(
     with (
         interruptible(),
         sink(json_to, plot_to) as out,
-        BenchmarkProgress() as view,
+        SteadyProgress() as view,
         target_options.rivals(others) as rivals,
     ):
         if plain is not None:
             records = [_in_directory(plain, view, given)]
+        elif direct:
+            records = [_direct(b, one, place, view, given) for b in faults for one, _, _ in clusters.settings()]
         else:
-            records = []
-            for b in faults:
-                if direct:
-                    records.append(_direct(b, durability, place, view, given))
-                else:
-                    beside = floor and b == faults[0]
-                    records += _through_fuse(b, clusters, rivals, view, given, timeout, nocto, beside, also or [])
+            records = _through_fuse(clusters, rivals, view, given, timeout, nocto, floor, also or [], predict)
         set_level_shares(records)
-        if predict and not direct and any("share_of_first_level" in one for one in records):
-            _predict(records, faults, clusters, view, given, timeout, nocto)
-        added_time.add_to(records)
+        if mounts == 1:  # Otherwise the inverse of the rate is not the time of a transaction.
+            added_time.add_to(records)
         details = () if under or plain else COLUMNS[4:]  # The processes behind a directory are not measured.
         out.finish(document("postmark", records), [*leading_columns(records), *details], view, plot_to)
 
@@ -213,7 +214,6 @@ def _direct(
 
 
 def _through_fuse(
-    b: int,
     clusters: target_options.Clusters,
     rivals: "list[BenchmarkTarget]",
     view: BenchmarkProgress,
@@ -222,8 +222,9 @@ def _through_fuse(
     nocto: bool,
     floor: bool,
     also: list[str],
+    predict: bool,
 ) -> list[dict[str, Any]]:
-    """Run PostMark on qunfs mounts and rival file systems, and return the records.
+    """Run PostMark alternately on qunfs mounts and rival file systems, and return the records with any prediction.
 
     With ``floor``, also measure a FUSE passthrough and its backing directory.  The passthrough does not revalidate
     cached attributes on open, which is what ``nocto`` means.  So ``floor`` also adds a ``nocto`` mount, unless ``also``
@@ -231,6 +232,7 @@ def _through_fuse(
     """
     from qunfs.bench.harness.mounting import variants_of
     from qunfs.bench.harness.targets import yardsticks
+    from qunfs.bench.levels import prediction
     from qunfs.bench.system import temporary_directory
     from qunfs.bench.workloads.postmark.comparison import NOCTO, in_turns
     from qunfs.daemons.mount_options import parse_options, typed_options
@@ -238,54 +240,36 @@ def _through_fuse(
 
     require_fuse()
     given = {**given, "watch": lambda progress: show(view, progress), "tell": view.progress}
-    options = _options(clusters, timeout)
+    options = f"attr_timeout={timeout},entry_timeout={timeout},{clusters.mount_options}".strip(",")
     if nocto:
-        variants = variants_of(also if floor else (), f"{options},nocto", NOCTO)
+        variants = variants_of(also, f"{options},nocto", NOCTO)
     else:
-        variants = variants_of(also or ["nocto"] if floor else (), options)
+        variants = variants_of(also or ["nocto"] * floor, options)
     target_options.check_options(variants)
-    with temporary_directory(clusters.place) as own, target_options.mounts(clusters, b, variants, view) as ours:
+    with temporary_directory(clusters.place) as own, clusters.started(view) as running:
         (scratch := own / "scratch").mkdir()
         beside = yardsticks(scratch, timeout) if floor else []
-        records = in_turns(ours + beside + rivals, scratch, step=view.step, **given)
+        records = in_turns(clusters.targets(running, variants) + beside + rivals, scratch, step=view.step, **given)
     for one in records:
         one["kernel_timeout_s"] = (
             timeout if one["b"] is None else typed_options(parse_options([options]))["attr_timeout"]
         )
-    return records
+    main = next(iter(variants))
+    ours = [one for one in records if one["variant"] == main]
 
-
-def _options(clusters: target_options.Clusters, timeout: float) -> str:
-    return f"attr_timeout={timeout},entry_timeout={timeout},{clusters.mount_options}".strip(",")
-
-
-def _predict(
-    records: list[dict[str, Any]],
-    faults: Sequence[int],
-    clusters: target_options.Clusters,
-    view: BenchmarkProgress,
-    given: dict[str, Any],
-    timeout: float,
-    nocto: bool,
-) -> None:
-    """Run PostMark alternately on clusters with clocks, and add the predicted shares to the main mount's records."""
-    from qunfs.bench.levels import prediction
-    from qunfs.bench.system import temporary_directory
-    from qunfs.bench.workloads.postmark.comparison import NOCTO, in_turns
-
-    variants = {NOCTO: f"{_options(clusters, timeout)},nocto"} if nocto else {"fuse": _options(clusters, timeout)}
-    given = {**given, "attempts": 1, "watch": lambda progress: show(view, progress), "tell": view.progress}
-    ours = [one for one in records if one["variant"] in variants]
+    def step(what: str) -> None:
+        view.step(f"predicting: {what}")
 
     def run(machines: "Machines") -> None:
         view.done("running PostMark again for the prediction, which --no-prediction leaves out")
-        with temporary_directory(clusters.place) as scratch, ExitStack() as stack:
-            each = (target_options.mounts(replace(clusters, machines=machines), b, variants, view) for b in faults)
-            places = [one for starting in each for one in stack.enter_context(starting)]
-            clocked = in_turns(places, scratch, step=lambda what: view.step(f"predicting: {what}"), **given)
-            prediction.add_from_runs(ours, clocked)
+        systems = [one.system for one in running]
+        with temporary_directory(clusters.place) as own, prediction.clocked_copies(machines, systems, step) as copies:
+            places = clusters.targets(copies, {main: variants[main]})
+            prediction.add_from_runs(ours, in_turns(places, own, step=step, **given | {"attempts": 1}))
 
-    prediction.predict(ours, run)
+    if predict and len(clusters.levels) > 1:
+        prediction.predict(ours, run)
+    return records
 
 
 def _predicted(one: Figures) -> str:

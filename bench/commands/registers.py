@@ -41,7 +41,7 @@ def registers(
     seconds: SecondsOption = 1.0,
     warm_up: WarmUpOption = 0.2,
     repeat: RepeatOption = 1,
-    durability: DurabilityOption = Durability.ASYNC,
+    durability: DurabilityOption = Durability.SYNC,
     attempts: AttemptsOption = 3,
     place: PlaceOption = None,
     json_to: JsonOption = None,

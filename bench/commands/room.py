@@ -29,7 +29,7 @@ def room(
     ] = None,
     seconds: SecondsOption = 30.0,
     faults: OneLevelOption = 0,
-    durability: DurabilityOption = Durability.ASYNC,
+    durability: DurabilityOption = Durability.SYNC,
     place: PlaceOption = None,
     json_to: JsonOption = None,
     upkeep: Annotated[

@@ -35,7 +35,7 @@ def soak(
     ] = None,
     options: Annotated[str, typer.Option("--options", "-o", metavar="OPTS", help="Mount options.")] = "",
     faults: OneLevelOption = 1,
-    durability: DurabilityOption = Durability.ASYNC,
+    durability: DurabilityOption = Durability.SYNC,
     place: PlaceOption = None,
     json_to: JsonOption = None,
     plot_to: PlotOption = None,

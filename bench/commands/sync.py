@@ -23,7 +23,7 @@ def sync(
     ] = 1,
     count: Annotated[int, typer.Option(min=1, max=2000, metavar="N", help="Number of counters.")] = 200,
     repeat: RepeatOption = 1,
-    durability: DurabilityOption = Durability.ASYNC,
+    durability: DurabilityOption = Durability.SYNC,
     place: PlaceOption = None,
     json_to: JsonOption = None,
     plot_to: PlotOption = None,

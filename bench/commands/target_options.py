@@ -1,4 +1,4 @@
-"""Set up the file systems that ``bench work`` and ``bench postmark`` compare, from their options.
+"""Set up the file systems that the benchmarks ``compare``, ``postmark`` and ``work`` measure, from their options.
 
 A *place* is a directory in which the workload runs.  A *rival* is another file system, given with ``--rival``.
 """
@@ -14,14 +14,14 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from qunfs.bench.commands.levels import fault_columns, faulty_of
+from qunfs.bench.commands.levels import fault_columns
 from qunfs.bench.commands.output import BenchmarkProgress, Column, Figures, field, level_share
 from qunfs.cli.init import Contents
 from qunfs.cli.options import Durability, duration_option
 
 if TYPE_CHECKING:
-    from qunfs.bench.clocks import Machines
     from qunfs.bench.harness.targets import BenchmarkTarget
+    from qunfs.bench.levels.faults import FaultInjector
     from qunfs.bench.system import System
 
 DELAY_MS_MAX: Final = 1000
@@ -36,6 +36,10 @@ _BASELINE_TITLES: Final = {
 _RESERVED_NAMES: Final = (*_BASELINE_TITLES, "passthrough", "directory", "fuse", "direct", "this")
 """Names that ``--rival`` may not give to a file system, because result labels or ``share_of_*`` fields use them."""
 
+DurabilitiesOption = Annotated[
+    list[Durability] | None,
+    typer.Option("--durability", help="Replica durability, sync by default; give it twice to compare both."),
+]
 ContentsOption = Annotated[
     list[Contents] | None,
     typer.Option("--contents", help="Where files' bytes are kept, local by default; give it twice to compare both."),
@@ -66,58 +70,75 @@ RivalPidsOption = Annotated[
 
 @dataclass(frozen=True, slots=True)
 class Clusters:
-    """The clusters to measure: the ``existing`` one, or one per combination of durability, contents, delay and t."""
+    """The clusters to measure: the ``existing`` ones, or one per level, durability, contents and delay."""
 
+    levels: Sequence[tuple[int, int]]
+    """Pairs of b and t."""
     durabilities: Sequence[Durability] | None
     contents: Sequence[Contents] | None
     delays_ms: Sequence[float] | None
-    existing: Path | None
+    existing: Sequence[Path]
     client: str | None
     place: Path | None
-    faulty: Sequence[int] | None = None
-    """Values of t, the number of tolerated faulty servers.  Each value gets its own cluster."""
     faults: Sequence[str] = ()
     """Names of the faults, such as "dead", under which each mount is measured."""
     mount_options: str = ""
-    machines: "Machines | None" = None
-    """The source of the clusters' clocks, for a prediction."""
+    mounts: int = 1
 
     def __post_init__(self) -> None:
-        check_delays(self.delays_ms or ())
+        if not all(0 <= delay <= DELAY_MS_MAX for delay in self.delays_ms or ()):
+            raise typer.BadParameter(f"--delay: give milliseconds from 0 to {DELAY_MS_MAX}")
 
-    def systems(self, b: int, view: BenchmarkProgress) -> "list[contextlib.AbstractContextManager[System]]":
-        """Return the clusters for fault level ``b``, as context managers that have not been entered yet."""
-        from qunfs.bench.clocks import REAL_TIME
+    def at(self, b: int) -> "Clusters":
+        """Return the clusters that tolerate ``b`` liars."""
+        return replace(self, levels=[level for level in self.levels if level[0] == b])
+
+    def settings(self) -> list[tuple[Durability, Contents, float]]:
+        """Return each combination of durability, contents and delay."""
+        each = product(self.durabilities or [Durability.SYNC], self.contents or [Contents.LOCAL], self.delays_ms or [0])
+        return list(dict.fromkeys(each))
+
+    def systems(
+        self, view: BenchmarkProgress, *, to_mount: bool = True
+    ) -> "list[contextlib.AbstractContextManager[System]]":
+        """Return the clusters, as context managers that have not been entered yet."""
         from qunfs.bench.harness.existing_cluster import existing_system
         from qunfs.bench.system import temporary_replicas
 
-        if self.existing is not None:
-            return [existing_system(self.existing, self.client, self.place, view.step)]
-        each = product(
-            self.durabilities or [Durability.ASYNC],
-            self.contents or [Contents.LOCAL],
-            self.delays_ms or [0],
-            faulty_of(b, self.faulty),
-        )
+        if self.existing:
+            return [
+                existing_system(one, self.client, self.place, view.step, to_mount=to_mount) for one in self.existing
+            ]
+        clients = max(4, self.mounts)
         return [
             temporary_replicas(
-                b,
-                durability.value,
-                self.place,
-                view.of(b),
-                contents=contents.value,
-                t=t,
-                delay_ms=delay,
-                clocks=self.machines.clocks(delay) if self.machines else REAL_TIME,
+                b, durability.value, self.place, view.of(b), clients=clients, contents=kept.value, t=t, delay_ms=delay
             )
-            for durability, contents, delay, t in dict.fromkeys(each)
+            for b, t in self.levels
+            for durability, kept, delay in self.settings()
         ]
 
+    @contextlib.contextmanager
+    def started(self, view: BenchmarkProgress, *, to_mount: bool = True) -> "Iterator[list[FaultInjector]]":
+        """Run all the clusters for the ``with`` block.  Raises LocalError."""
+        from qunfs.bench.harness.existing_cluster import further_clients
+        from qunfs.bench.harness.replicas import observed
+        from qunfs.bench.levels.faults import FaultInjector
 
-def check_delays(delays_ms: Sequence[float]) -> None:
-    """Raise typer.BadParameter for a --delay that is out of range."""
-    if not all(0 <= delay <= DELAY_MS_MAX for delay in delays_ms):
-        raise typer.BadParameter(f"--delay: give milliseconds from 0 to {DELAY_MS_MAX}")
+        with contextlib.ExitStack() as stack:
+            running = []
+            for system in map(stack.enter_context, self.systems(view, to_mount=to_mount)):
+                more_clients = further_clients(system, self.mounts - 1)
+                running.append(replace(system, mount_options=self.mount_options, more_clients=more_clients))
+            yield [FaultInjector(one, stack.enter_context(observed(one))) for one in running]
+
+    def targets(
+        self, levels: "Sequence[FaultInjector]", variants: Mapping[str, str], *, with_waits: bool = False
+    ) -> "list[BenchmarkTarget]":
+        """Return a benchmark target per running cluster, mount variant and fault."""
+        from qunfs.bench.levels.faulty_mounts import under
+
+        return [place for one in levels for place in under(one, self.faults, variants, with_waits=with_waits)]
 
 
 def check_options(variants: Mapping[str, str]) -> None:
@@ -126,28 +147,6 @@ def check_options(variants: Mapping[str, str]) -> None:
 
     for options in variants.values():
         typed_options(parse_options([options]))
-
-
-@contextlib.contextmanager
-def mounts(
-    clusters: Clusters, b: int, variants: Mapping[str, str], view: BenchmarkProgress, *, with_waits: bool = False
-) -> "Iterator[list[BenchmarkTarget]]":
-    """Start the clusters, and yield a benchmark target per cluster, mount variant and fault.  Raises LocalError."""
-    from qunfs.bench.harness.replicas import observed
-    from qunfs.bench.harness.targets import mounts_of
-    from qunfs.bench.levels.faults import FaultInjector
-    from qunfs.bench.levels.faulty_mounts import under
-
-    with contextlib.ExitStack() as stack:
-        places = []
-        for starting in clusters.systems(b, view):
-            system = replace(stack.enter_context(starting), mount_options=clusters.mount_options)
-            servers = stack.enter_context(observed(system))
-            if clusters.faults:
-                places += under(FaultInjector(system, servers), clusters.faults, variants, with_waits=with_waits)
-            else:
-                places += mounts_of(system, servers, variants)
-        yield places
 
 
 def rivals_of(texts: Sequence[str] | None) -> dict[str, Path]:

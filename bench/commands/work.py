@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from qunfs.bench.commands import target_options
-from qunfs.bench.commands.levels import FaultyOption, UnderOption, faults_of
+from qunfs.bench.commands.levels import FaultyOption, UnderOption, faults_of, levels_of
 from qunfs.bench.commands.options import (
     FILES_MAX,
     ONE_FAULT,
@@ -29,7 +29,6 @@ from qunfs.bench.commands.options import (
 )
 from qunfs.bench.commands.output import BenchmarkProgress, Figures, field, number, sink
 from qunfs.cli.init import Contents
-from qunfs.cli.options import Durability
 
 if TYPE_CHECKING:
     from qunfs.bench.workloads.work.reading import ReaderMount, ReadingJob
@@ -38,9 +37,7 @@ if TYPE_CHECKING:
 def work(
     context: typer.Context,
     faults: FaultsOption = ONE_FAULT,
-    durability: Annotated[
-        list[Durability] | None, typer.Option(help="Replica durability, async by default; give it twice to compare.")
-    ] = None,
+    durability: target_options.DurabilitiesOption = None,
     also: AlsoOption = None,
     steps: Annotated[str | None, typer.Option(metavar="NAMES", help="Only these steps, such as untar,rm.")] = None,
     entries: Annotated[
@@ -129,8 +126,11 @@ def work(
     if "postmark" not in names and (flags := given_of(context, ["files", "transactions"])):
         raise typer.BadParameter(f"{flags[0]} is for the step postmark: name it in --steps")
     refuse_beside_cluster(context)
-    fault_names = faults_of(faults, faulty, under)
-    clusters = target_options.Clusters(durability, contents, delay, cluster, client, place, faulty, fault_names)
+    levels = levels_of(faults, faulty)
+    existing = [cluster] if cluster else []
+    clusters = target_options.Clusters(
+        levels, durability, contents, delay, existing, client, place, faults_of(levels, under)
+    )
     variants = variants_of(also or (), f"attr_timeout={timeout},entry_timeout={timeout}")
     target_options.check_options(variants)
     if reading and delay:
@@ -153,7 +153,8 @@ def work(
                 job = CommandWorkload(source, names, entries, seed, (files, transactions))
                 beside = yardsticks(scratch, timeout) + rivals
                 for b in faults:
-                    with target_options.mounts(clusters, b, variants, view, with_waits=True) as ours:
+                    with clusters.at(b).started(view) as running:
+                        ours = clusters.targets(running, variants, with_waits=True)
                         records += in_turns(job, ours + beside, repeat, attempts, view.step, view.progress)
         records = [{**one, "kernel_timeout_s": timeout} for one in records]
         set_level_shares(records)
@@ -206,7 +207,7 @@ def _readers(
     with contextlib.ExitStack() as stack:
         lines = {ms: stack.enter_context(delay_line(ms)) for ms in dict.fromkeys(clusters.delays_ms or ())}
         ours = []
-        for starting in replace(clusters, contents=[Contents.REPLICATED], delays_ms=None).systems(b, view):
+        for starting in replace(clusters.at(b), contents=[Contents.REPLICATED], delays_ms=None).systems(view):
             system = stack.enter_context(starting)
             view.step("writing the tree")
             ours += stack.enter_context(readers_of(system, job, variants))

@@ -4,7 +4,7 @@ import contextlib
 import os
 import shutil
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -72,6 +72,17 @@ def free_client(cluster: Cluster, wanted: str | None) -> str:
             return one.name
     name = candidates[0].name
     raise LocalError(f"client {name} {reasons[name]}; name another with --client, or make one: qunfs client add")
+
+
+def further_clients(system: System, count: int) -> Sequence[str]:
+    """Return ``count`` clients for mounts beside the system's first.  Raises LocalError if too few are free."""
+    cluster = system.cluster
+    taken = {system.clients[0], *(one.client for one in mounts.records(cluster))}
+    writers = [one.name for one in cluster.clients if one.rights == "rw" and one.name not in taken]
+    free = [name for name in writers if cluster.client_directory(name).is_dir()]
+    if len(free) < count:
+        raise LocalError(f"--mounts needs {count + 1} free clients here, not {len(free) + 1}; use: qunfs client add")
+    return free[:count]
 
 
 def _durability(cluster: Cluster, client: str) -> str:

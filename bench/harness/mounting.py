@@ -54,14 +54,19 @@ def variants_of(also: Sequence[str], options: str = "", name: str = "fuse") -> d
 
 @contextlib.contextmanager
 def mounted_with(system: System, options: str) -> Iterator[Sequence[int]]:
-    """Mount the cluster for the ``with`` block, and yield the PIDs of the mount processes.
+    """Mount the cluster as each of its clients for the ``with`` block, and yield the PIDs of the mount processes.
 
     The block is a :func:`checked_run`.  If it raises an exception, leave the unmounting to the cluster's teardown.
     """
-    mount(system, options)
-    with checked_run(system.mountpoint):
+    each = system.by_rank()
+    with contextlib.ExitStack() as checks:
+        for one, client in zip(each, (None, *system.more_clients), strict=True):
+            one.mountpoint.mkdir(parents=True, exist_ok=True)
+            mount(one, options, client)
+            checks.enter_context(checked_run(one.mountpoint))
         yield system.mount_pids()
-    unmount(system)
+    for one in each:
+        unmount(one)
 
 
 def try_options(system: System, each: Sequence[str]) -> None:

@@ -135,6 +135,7 @@ def configuration(system: System, workload: str, **more: object) -> Figures:
         **({"problems": system.guest.problems} if system.guest else {}),
         **_storage(system),
         **({"mount_options": system.mount_options} if system.mount_options else {}),
+        **({"mounts": 1 + len(system.more_clients)} if system.more_clients else {}),
         **more,
         "durability": system.durability,
     }

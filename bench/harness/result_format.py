@@ -29,13 +29,12 @@ FOREIGN_MAX: Final = 0.05
 Figures = dict[str, Any]
 """A JSON object of benchmark results, such as a run, a record or a document."""
 
-FAULTS: Final = ("healthy", "lying", "dead")
+FAULTS: Final = ("healthy", "lying", "lying+dead", "dead")
 """The server faults that a benchmark can inject, as named in a result record's ``fault`` field (default healthy).
 
 Running the faults in this order needs the fewest server restarts.
 """
-HEALTHY, LYING, DEAD = FAULTS
-LYING_AND_DEAD: Final = "lying+dead"
+HEALTHY, LYING, LYING_AND_DEAD, DEAD = FAULTS
 DEGRADED: Final = "degraded"
 """The state of a user's cluster whose servers have ``problems``, though none is dead or proven to lie."""
 

@@ -39,6 +39,8 @@ class BenchmarkTarget:
     pids: Sequence[int] = ()
     """PIDs of long-running processes that, with their descendants, serve this target in addition to ``servers``."""
     clocks: Clocks = REAL_TIME
+    more_roots: Sequence[Path] = ()
+    """The same directory as ``root`` on any further mounts."""
 
 
 def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> list[BenchmarkTarget]:
@@ -50,6 +52,7 @@ def mounts_of(system: System, servers: Servers, variants: Mapping[str, str]) -> 
             servers,
             partial(mounted_with, system, options),
             clocks=system.clocks,
+            more_roots=[one.mountpoint for one in system.by_rank()[1:]],
         )
         for variant, options in variants.items()
     ]
@@ -127,7 +130,8 @@ def conditions_of(one: Mapping[str, Any]) -> str:
     fault = f", {one['fault']}" if "fault" in one else ""
     if one.get("cluster") and fault_of(one) != HEALTHY:
         fault = f", {state_of(one)}"
-    return faulty + contents + (f", {one['delay_ms']:g} ms" if one.get("delay_ms") else "") + fault
+    mounts = f", {one['mounts']} mounts" if "mounts" in one else ""
+    return faulty + contents + (f", {one['delay_ms']:g} ms" if one.get("delay_ms") else "") + mounts + fault
 
 
 def name_of(one: Mapping[str, Any]) -> str:

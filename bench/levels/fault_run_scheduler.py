@@ -37,12 +37,14 @@ class Plan:
     """Time budget of the whole comparison, in seconds for each cluster (fault level) that is compared."""
     short_turns_s: float = 0.0
     """Most seconds per cluster and fault, including healthy, for the alternating bursts of tens of milliseconds."""
+    paper_s: float = 12.0
+    """Roughly the seconds that the Q/U paper's benchmarks take at each level."""
 
 
 QUICK: Final = Plan(
     Timing(0.5, 0.1, repeat=1, attempts=1), postmark=(50, 150), seconds_per_level=60.0, short_turns_s=18.0
 )
-FULL: Final = Plan(Timing(3.0, 0.7, repeat=3, attempts=2), postmark=(500, 2000), short_turns_s=60.0)
+FULL: Final = Plan(Timing(3.0, 0.7, repeat=3, attempts=2), postmark=(500, 2000), short_turns_s=60.0, paper_s=400.0)
 
 
 def why_no_postmark() -> str | None:

@@ -13,7 +13,7 @@ from typing import Final
 from qunfs.base.own_code import python_command
 from qunfs.base.paths import open_log
 from qunfs.bench.harness.replicas import ReplicaMonitor, observed
-from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, Figures, significant
+from qunfs.bench.harness.result_format import DEAD, HEALTHY, LYING, LYING_AND_DEAD, Figures, significant
 from qunfs.bench.harness.runs import FaultScope, Tell
 from qunfs.bench.system import System, temporary_replicas
 from qunfs.host import processes
@@ -43,6 +43,11 @@ class FaultHadNoEffect(LocalError):
     """Raised when an injected fault came too late to affect the run, or the lying servers never got to lie."""
 
 
+def victim_count(fault: str, b: int, t: int) -> int:
+    """Return how many servers a fault affects at a level, which is 0 if the level does not tolerate it."""
+    return {HEALTHY: 0, DEAD: t, LYING: b, LYING_AND_DEAD: t if 0 < b < t else 0}[fault]
+
+
 class FaultInjector:
     """A fault injector for one cluster.  It handles one run at a time."""
 
@@ -67,7 +72,11 @@ class FaultInjector:
         1, because clients contact those servers first for the root directory and for the first counter.
         """
         quorums = self.system.cluster.quorums
-        return list(range(1, 1 + {HEALTHY: 0, DEAD: quorums.t, LYING: quorums.b}[fault]))
+        return list(range(1, 1 + victim_count(fault, quorums.b, quorums.t)))
+
+    def _lying(self, fault: str) -> list[int]:
+        """Return those of a fault's victims that lie.  The others die."""
+        return [] if fault == DEAD else self.victims(fault)[: self.system.cluster.quorums.b]
 
     def among(self, faults: Sequence[str]) -> list[str]:
         """Return the faults that can be injected here.
@@ -104,7 +113,7 @@ class FaultInjector:
         fields, lies_before = self.described(fault), sum(self._counts("lies"))
         self._strike(fault)
         yield fields
-        if fault == LYING:
+        if self._lying(fault):
             fields["lies"] = sum(self._counts("lies")) - lies_before
             self._trigger.unlink()
 
@@ -119,7 +128,7 @@ class FaultInjector:
             return None
         longest_us = run["latency_us"]["max"]
         effects["stall_ms"] = run.get("stall_ms") or (longest_us and significant(longest_us / 1000))
-        if fault == LYING:
+        if self._lying(fault):
             effects["lies"] = sum(self._counts("lies")) - lies_before
             if self.system.cluster.replicates_contents:
                 effects["block_lies"] = self._trigger.stat().st_size
@@ -158,18 +167,18 @@ class FaultInjector:
         struck.result()
 
     def _strike(self, fault: str) -> None:
-        if fault == LYING:
+        if lying := self._lying(fault):
             self._trigger.touch()
-        elif fault == DEAD:
-            self.servers.dead.update(self.victims(fault))
-            self._signal(self.victims(fault), signal.SIGKILL)
+        dying = self.victims(fault)[len(lying) :]
+        self.servers.dead.update(dying)
+        self._signal(dying, signal.SIGKILL)
 
     def _prepare(self, fault: str) -> None:
         """Restart servers as needed so that all are running, and those that will lie are honest until triggered.
 
         A server that is about to be killed may keep running the Byzantine code, which saves a restart.
         """
-        liars = {HEALTHY: set(), LYING: set(self.victims(LYING)), DEAD: self._liars - self.servers.dead}[fault]
+        liars = self._liars - self.servers.dead if fault == DEAD else set(self._lying(fault))
         changing = sorted(self.servers.dead | (liars ^ self._liars))
         self._liars = liars
         if changing:

@@ -26,7 +26,10 @@ def under(
     """Return a benchmark target for each combination of mount options and server fault that the cluster tolerates.
 
     Set ``with_waits`` for workloads that report no latencies, to read them from the mount's metrics instead.
+    Without ``names``, the targets are healthy and name no fault.
     """
+    if not names:
+        return mounts_of(faults.system, faults.servers, variants)
     places = []
     for name in faults.among(names):
         for place, options in zip(mounts_of(faults.system, faults.servers, variants), variants.values(), strict=True):

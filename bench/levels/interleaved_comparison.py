@@ -132,7 +132,7 @@ def _take_turns(measures: dict[str, list[_Series]], seconds: float, step: Tell) 
     """Sample each metric on each cluster in rounds for ``seconds``, and return the round count (at least ``PARTS``)."""
     rng = random.Random(0)  # noqa: S311 - only shuffles the measurement order
     began, rounds = time.monotonic(), -_WARM_UP_ROUNDS
-    step(f"measuring the levels alternately for {max(seconds, 0):.0f} s")
+    step(f"measuring the levels alternately, for {PARTS} rounds and {max(seconds, 0):.0f} s at least")
     while rounds < PARTS or time.monotonic() - began < seconds:
         for name, same in measures.items():
             # A cluster's servers do background cleanup after being measured, which slows the next cluster.  Shuffle, or

@@ -28,16 +28,34 @@ _CORES_MAX: Final = 1.3
 _SETTINGS: Final = ("variant", "durability", "contents", "delay_ms")
 
 
+def why_not(job: UserCommand | None, mounts: int) -> str:
+    """Return why a job can have no prediction, or else ""."""
+    if len(os.sched_getaffinity(0)) < 2:
+        return "it needs two cores"
+    if mounts > 1:
+        return "it works for only one mount"
+    if job and not job.plain_runs:
+        return "the command fails in a plain directory"
+    if job and job.metric:
+        return "the command's own figure is in real time"
+    return ""
+
+
+def are_disturbed(records: Sequence[Figures]) -> bool:
+    """Return whether other programs disturbed most runs, and so would spoil a prediction too."""
+    marks = [bool(run.get("disturbed")) for one in records for run in one.get("runs", ())]
+    return 2 * sum(marks) > len(marks)
+
+
 def predict(records: Sequence[Figures], run: Callable[[Machines], None], job: UserCommand | None = None) -> None:
     """Call ``run`` to add the prediction to the measured ``records``.
 
     If that is pointless or fails, they get the reason instead.
     """
-    if len(os.sched_getaffinity(0)) < 2:
-        reason = "it needs two cores"
-    elif job and not job.plain_runs:
-        reason = "the command fails in a plain directory"
-    else:
+    reason = why_not(job, max(one.get("mounts", 1) for one in records))
+    if not reason and are_disturbed(records):
+        reason = "other programs disturbed most of the measured runs"
+    if not reason:
         try:
             # Servers start only between a command's runs, so they may use the client's core for that.
             machines = Machines()

@@ -5,13 +5,12 @@ Each run starts new clients, so they do not remember which servers lied in earli
 
 from dataclasses import replace
 
-from qunfs.bench.harness.mounting import mounted_with
-from qunfs.bench.harness.replicas import configuration
 from qunfs.bench.harness.result_format import Figures
-from qunfs.bench.harness.runs import FaultScope, Tell, Timing
+from qunfs.bench.harness.runs import Tell, Timing
 from qunfs.bench.levels.faults import FaultInjector
+from qunfs.bench.levels.faulty_mounts import under
 from qunfs.bench.workloads.counters import counter
-from qunfs.bench.workloads.postmark import mounted
+from qunfs.bench.workloads.postmark.comparison import run_once
 from qunfs.bench.workloads.postmark.postmark import Progress
 
 
@@ -31,17 +30,9 @@ def postmark(faults: FaultInjector, fault: str, size: tuple[int, int], tell: Tel
 
     Raises LocalError.
     """
-    system = faults.system
-    made = configuration(system, "postmark", variant="fuse") | faults.described(fault)
+    (place,) = under(faults, [fault], {"fuse": ""}, with_waits=False)
 
     def watch(progress: Progress) -> None:
         tell(f"PostMark: {progress.phase}, {progress.seconds:.0f} s")
 
-    def measure(strike: FaultScope) -> Figures:
-        with mounted_with(system, "") as serving:
-            return mounted.measure(
-                made, system.mountpoint, system.scratch, size, 1, 1, watch, tell, faults.servers, lambda: serving,
-                strike=strike,
-            )  # fmt: skip
-
-    return faults.trial(fault, measure)
+    return run_once(place, faults.system.scratch, size=size, watch=watch, tell=tell)

@@ -13,16 +13,21 @@ import subprocess
 import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from dataclasses import replace
 from itertools import islice, pairwise
 from pathlib import Path
 from typing import Final
 
 from qunfs.base.formatting import plain
+from qunfs.base.paths import sync_directory
 from qunfs.bench.clocks import REAL_TIME
 from qunfs.bench.harness.cpu_usage import children_cpu_s, with_descendants
+from qunfs.bench.harness.mounting import mounted_with
 from qunfs.bench.harness.result_format import Figures, per, record, significant
-from qunfs.bench.harness.targets import mounts_of, processes_behind
+from qunfs.bench.harness.targets import BenchmarkTarget, mounts_of, processes_behind
 from qunfs.bench.levels.faults import FaultInjector
+from qunfs.bench.levels.metric import JobMetric
 from qunfs.bench.system import processes_of
 from qunfs.bench.workloads.postmark.postmark import END_SECONDS_MAX
 from qunfs.bench.workloads.postmark.transaction_latency import watching
@@ -42,18 +47,31 @@ _MARK: Final = "QUNFS_BENCH_RUN"
 _REMOVE: Final = "rm -rf job || { chmod -R u+rwx job && rm -rf job; }"
 
 
-class UserCommand(CommandWorkload):
-    """A workload of one command, whose output is kept in files instead of being checked."""
+class _DidNotUseFiles(LocalError):
+    """Raised if the command has touched nothing in its working directory."""
 
-    def __init__(self, command: str, prepare: str, outputs: Path, levels: Sequence[FaultInjector]) -> None:
+
+class UserCommand(CommandWorkload):
+    """A workload of one command on each mount, whose output is kept in files instead of being checked."""
+
+    def __init__(
+        self, command: str, prepare: str, outputs: Path, mounts: int, metric: JobMetric | None, *, is_warm: bool
+    ) -> None:
+        """With ``is_warm``, the first mount of the command is the one that has run ``prepare``."""
         _check_postmark_files(command)
         self.steps, self.entries, self._prepare = [Step("command", (), command)], 1, prepare
-        self.use(levels)
-        self._outputs_in = self._output = outputs
+        self.metric = metric
+        self._mounts = mounts
+        self._remounts = bool(prepare) and not is_warm
+        self._places: dict[FaultInjector, BenchmarkTarget] = {}
+        self._outputs_in = outputs
+        self._output_files: list[Path] = []
+        self._tops: list[Path] = []
+        """The job's directory on each mount."""
         self._runs = Counter[str]()
         self._directories: list[Path] = []
-        self._uses = -1
-        """The inotify descriptor while the timed command runs."""
+        self._uses: int | None = None
+        """The inotify descriptor while the timed command runs, if its files are watched."""
         self._mark, self._has_left = secrets.token_hex(8), False
         self._clocks, self._paused_s = REAL_TIME, 0.0
         self.plain_runs: list[tuple[float, float]] = []
@@ -67,111 +85,151 @@ class UserCommand(CommandWorkload):
         """Return the command's time in a new directory below ``scratch``, or None if it fails there.
 
         This also caches its programs and input files, which would otherwise slow down only the first level's first run.
+        Raises LocalError if the command does not use the directory, or does not print its metric.
         """
-        top = self._begin("plain", scratch)
+        top = self._begin("plain", [scratch] * self._mounts)
         try:
             self._set_up(top)
-            began, used_s = time.monotonic(), children_cpu_s(os.getpid())
-            _execute(self.steps[0].command, top, self._output, self._mark)
-            self.plain_runs.append((time.monotonic() - began, children_cpu_s(os.getpid()) - used_s))
-            return significant(self.plain_runs[-1][0])
+            with self._watch():
+                began, used_s = time.monotonic(), children_cpu_s(os.getpid())
+                self._run_everywhere()
+                self.plain_runs.append((time.monotonic() - began, children_cpu_s(os.getpid()) - used_s))
+        except _DidNotUseFiles:
+            raise
         except LocalError:
             return None
         finally:
             _kill_marked(self._mark)
             shell.run(_REMOVE, scratch, top)
+        if self.metric:
+            self.metric.find(self._output_files[0])
+        return significant(self.plain_runs[-1][0])
 
-    def _begin(self, name: str, root: Path) -> Path:
-        """Choose the next output file for runs of this name, and return the job's directory."""
+    def _begin(self, name: str, roots: Sequence[Path]) -> Path:
+        """Choose the next output files for runs of this name, and return the job's directory on the first mount."""
         self._runs[name] += 1
         self._outputs_in.mkdir(exist_ok=True)
-        self._output = self._outputs_in / f"{name[-200:]}-{self._runs[name]}.txt"
-        return root / "job"
+        first = self._outputs_in / f"{name[-200:]}-{self._runs[name]}.txt"
+        self._output_files = [first, *(first.with_suffix(f".rank-{rank}.txt") for rank in range(1, len(roots)))]
+        self._tops = [root / "job" for root in roots]
+        return self._tops[0]
 
     def _set_up(self, top: Path) -> None:
         top.mkdir()
         if self._prepare:
-            _execute(self._prepare, top, self._output.with_suffix(".prepare.txt"))
+            _execute(self._prepare, [top], [self._output_files[0].with_suffix(".prepare.txt")], self._mounts)
+        sync_directory(top, names_only=True)
+        self._directories = [Path(path) for path, _, _ in os.walk(top)]
 
     def trial(self, level: FaultInjector, fault: str) -> Figures:
-        """Time the command in a new directory of a new mount, under a lasting fault.  Raises LocalError or OSError."""
+        """Time the command in a new directory of new mounts, under a lasting fault.  Raises LocalError or OSError."""
         place, (step,) = self._places[level], self.steps
         name = re.sub(r"\W+", "-", f"{level.name.replace('=', '')} {fault * level.system.is_temporary}").strip("-")
         self._clocks = level.system.clocks
-        top = self._begin(name + "-predicted" * bool(self._clocks.path), place.root)
-        with level.sustained(fault) as about, place.mounted() as serving:
-            self._set_up(top)
-            self._directories = [Path(path) for path, _, _ in os.walk(top)]
-            others = [*processes_behind([*self._places.values()]), *processes_of(level.system.directory)]
-            try:
-                part = runner.measure(self, step, top, place, serving, with_descendants(others), self._watch)
-            finally:
-                self._has_left |= _kill_marked(self._mark)
-            _keep_reports(top, self._output)
-            shell.run(_REMOVE, place.root, top)
+        top = self._begin(name + "-predicted" * bool(self._clocks.path), [place.root, *place.more_roots])
+        with level.sustained(fault) as about:
+            if self._remounts:
+                with mounted_with(replace(level.system, more_clients=()), ""):
+                    self._set_up(top)
+                self._directories = []  # To watch them would fill the caches.  The plain runs have been watched.
+            with place.mounted() as serving:
+                if not self._remounts:
+                    self._set_up(top)
+                others = [*processes_behind([*self._places.values()]), *processes_of(level.system.directory)]
+                try:
+                    part = runner.measure(self, step, top, place, serving, with_descendants(others), self._watch)
+                finally:
+                    self._has_left |= _kill_marked(self._mark)
+                _keep_reports(top, self._output_files[0])
+                shell.run(_REMOVE, place.root, top)
         run = runner.whole([part], place.servers) | {"seconds": part["seconds"], "lies": about.pop("lies", 0)}
         del run["parts"]
         if self._clocks.path:
             seconds = run["seconds"] - self._paused_s
             run |= {"seconds": significant(seconds), "ops_per_s": per(1, seconds), "paused_s": self._paused_s}
+        if self.metric:
+            run["metric"] = self.metric.of(self._output_files)
+        run |= {"output": self._output_files[0].name, "left_running": self._has_left}
         what = {"workload": "command", "operation": "run", "run": step.command, "prepare": self._prepare}
-        return record(
-            place.configuration | about | what, [run | {"output": self._output.name, "left_running": self._has_left}]
-        )
+        warm = {"warm": True} if self._prepare and not self._remounts else {}
+        return record(place.configuration | about | what | warm, [run])
 
     @contextlib.contextmanager
     def _watch(self) -> Iterator[None]:
         """Watch for any use of the files.  Counting requests would not do: even an idle PostMark looks up a name."""
-        with watching(self._directories, _FIRST_USE) as self._uses, self._clocks.on_client_core():
+        # inotify sees only what happens through one mount, and the work may be another rank's.
+        directories = self._directories if len({*self._tops}) == 1 else []
+        with watching(directories, _FIRST_USE) as uses, self._clocks.on_client_core():
+            self._uses = uses if directories else None
             behind_s = time.monotonic() - self._clocks.now()
             yield
             self._paused_s = time.monotonic() - self._clocks.now() - behind_s
 
     def run(self, command: str, top: Path) -> list[str]:
-        """Run the timed command, and check that it has used the mount.  Raises LocalError."""
+        """Run the timed command, and wait for what the mounts other than that of ``top`` have queued."""
         if command:
-            self._has_left = _execute(command, top, self._output, self._mark)
-            if not select.select([self._uses], [], [], 0)[0]:
-                remedy = 'it must use files in its working directory, so leave out settings such as "set location"'
-                if self._has_left:
-                    remedy = 'it left processes running: end it with "wait", and write ">FILE 2>&1" for "&>FILE"'
-                raise LocalError(
-                    f"`{plain(command)}` did not use the mount{_advice(command, top, self._output, remedy)}"
-                )
+            self._run_everywhere()
+            for other in {*self._tops} - {top}:
+                sync_directory(other, names_only=True)
         return []
+
+    def _run_everywhere(self) -> None:
+        """Run the timed command on all mounts, and check that it has used any watched files.  Raises LocalError."""
+        command = self.steps[0].command
+        self._has_left = _execute(command, self._tops, self._output_files, self._mounts, self._mark)
+        if self._uses is not None and not select.select([self._uses], [], [], 0)[0]:
+            remedy = 'it must use files in its working directory, so leave out settings such as "set location"'
+            if self._has_left:
+                remedy = 'it left processes running: end it with "wait", and write ">FILE 2>&1" for "&>FILE"'
+            advice = _advice(command, self._tops[0], self._output_files[0], remedy)
+            raise _DidNotUseFiles(f"`{plain(command)}` did not use its directory{advice}")
 
     def check_output(self, step: Step, lines: list[str]) -> None:
         """Accept any output."""
 
 
-def _execute(command: str, top: Path, output: Path, mark: str = "") -> bool:
-    """Run a command with the user's environment, and kill what it leaves in its process group.
+def _execute(command: str, tops: Sequence[Path], outputs: Sequence[Path], mounts: int, mark: str = "") -> bool:
+    """Run a command in all ``tops`` at once, with the user's environment, and kill what stays in its process groups.
 
-    Return whether it has left anything there.  ``mark`` goes into its environment.  Raises LocalError.
+    Return whether it has left anything there.  ``mark`` goes into its environment.  Raises LocalError as soon as one
+    fails, because the others may be waiting for it.
     """
-    with output.open("wb") as file:
-        child = subprocess.Popen(
-            ["/bin/sh", "-c", command],
-            cwd=top,
-            env=os.environ | {"PWD": str(top), "OLDPWD": os.getcwd(), _MARK: mark},
-            stdin=subprocess.DEVNULL,
-            stdout=file,
-            stderr=file,
-            start_new_session=True,
-        )
-    has_left = False
+    shared = os.environ | {"OLDPWD": os.getcwd(), _MARK: mark, "QUNFS_MOUNTS": str(mounts)}
+    children: list[subprocess.Popen[bytes]] = []
+    threads = ThreadPoolExecutor(len(tops))
     try:
-        child.wait()
+        for rank, (top, output) in enumerate(zip(tops, outputs, strict=True)):
+            with output.open("wb") as file:
+                child = subprocess.Popen(
+                    ["/bin/sh", "-c", command],
+                    cwd=top,
+                    env=shared | {"PWD": str(top), "QUNFS_RANK": str(rank)},
+                    stdin=subprocess.DEVNULL,
+                    stdout=file,
+                    stderr=file,
+                    start_new_session=True,
+                )
+            children.append(child)
+        ranks = {threads.submit(child.wait): rank for rank, child in enumerate(children)}
+        for ended in as_completed(ranks):
+            if code := ended.result():
+                how = f"exit code {code}" if code > 0 else f"signal {-code}"
+                advice = _advice(command, tops[ranks[ended]], outputs[ranks[ended]])
+                raise LocalError(f"`{plain(command)}` failed with {how}{advice}")
     finally:
-        for pid in with_descendants([child.pid]) if child.returncode is None else ():
-            send_signal(pid, signal.SIGKILL)  # fio's jobs, for example, leave the process group.
-        with contextlib.suppress(OSError):
-            os.killpg(child.pid, signal.SIGKILL)
-            has_left = True
-    if code := child.returncode:
-        how = f"exit code {code}" if code > 0 else f"signal {-code}"
-        raise LocalError(f"`{plain(command)}` failed with {how}{_advice(command, top, output)}")
-    return has_left
+        have_left = [*map(_kill_group, children)]
+        threads.shutdown(wait=False)  # A killed command stays for as long as it is blocked on its mount.
+    return any(have_left)
+
+
+def _kill_group(child: "subprocess.Popen[bytes]") -> bool:
+    """Kill a command and its process group, and return whether anything was left there."""
+    for pid in with_descendants([child.pid]) if child.returncode is None else ():
+        send_signal(pid, signal.SIGKILL)  # fio's jobs, for example, leave the process group.
+    with contextlib.suppress(OSError):
+        os.killpg(child.pid, signal.SIGKILL)
+        return True
+    return False
 
 
 def _kill_marked(mark: str) -> bool:

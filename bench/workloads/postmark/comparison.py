@@ -18,23 +18,40 @@ from qunfs.bench.workloads.postmark import mounted
 NOCTO: Final = "fuse, nocto"
 
 
+def run_once(place: BenchmarkTarget, scratch: Path, **given: Any) -> Figures:
+    """Run PostMark once on new mounts of a file system, under its fault, and return the record.  Raises LocalError."""
+    made = place.configuration
+
+    def once(strike: FaultScope) -> Figures:
+        each = {**given, "repeat": 1, "attempts": 1, "judge": partial(adjust_disturbance, place), "strike": strike}
+        with place.mounted() as serving:
+            if made["b"] is None:
+                return {**made, **mounted.on_directory(place.root, scratch, made["variant"], serving, **each)}
+            top, *beside = _directories(place)
+            each |= {"clocks": place.clocks, "beside": beside}
+            return mounted.measure(made, top, scratch, servers=place.servers, clients=lambda: serving, **each)
+
+    return place.trial(once)
+
+
+def _directories(place: BenchmarkTarget) -> list[Path]:
+    """Return a directory on each mount.  They cannot share one, because every PostMark uses the same names."""
+    if not place.more_roots:
+        return [place.root]
+    found = [root / f"rank-{rank}" for rank, root in enumerate([place.root, *place.more_roots])]
+    for directory in found:
+        directory.mkdir(exist_ok=True)
+    return found
+
+
 def in_turns(places: Sequence[BenchmarkTarget], scratch: Path, repeat: int, step: Tell, **given: Any) -> list[Figures]:
     """Run PostMark ``repeat`` times on each file system in ``places``, and return one result record for each.
 
     The first must be a qunfs mount.  Raises LocalError if PostMark reports errors or wrong counts, or if a mount fails.
     """
 
-    def once(place: BenchmarkTarget, strike: FaultScope) -> Figures:
-        made = place.configuration
-        each = {**given, "repeat": 1, "attempts": 1, "judge": partial(adjust_disturbance, place), "strike": strike}
-        with place.mounted() as serving:
-            if made["b"] is None:
-                return {**made, **mounted.on_directory(place.root, scratch, made["variant"], serving, **each)}
-            each["clocks"] = place.clocks
-            return mounted.measure(made, place.root, scratch, servers=place.servers, clients=lambda: serving, **each)
-
     def turn(place: BenchmarkTarget, _round: int) -> list[Figures]:
-        return [undisturbed(partial(place.trial, partial(once, place)), given["attempts"], given["tell"])]
+        return [undisturbed(partial(run_once, place, scratch, **given), given["attempts"], given["tell"])]
 
     def set_ratios(records: Sequence[Figures]) -> None:
         runs = [one["runs"][0] for one in records]

@@ -2,14 +2,17 @@
 
 import contextlib
 import os
+import threading
 from collections.abc import Callable, Sequence
-from dataclasses import asdict
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import asdict, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
 from qunfs.bench.clocks import REAL_TIME, Clocks
 from qunfs.bench.harness.checked_runs import checked_run
-from qunfs.bench.harness.cpu_usage import cpu_s, rss_bytes
+from qunfs.bench.harness.cpu_usage import children, cpu_s, rss_bytes
 from qunfs.bench.harness.latencies import summary
 from qunfs.bench.harness.mounting import NOT_COUNTED, NoServers, traffic
 from qunfs.bench.harness.replicas import configuration
@@ -50,7 +53,7 @@ class _TransactionPhaseMeter:
         if len(self._samples) == 1:
             self.transactions.enter_context(self._strike())
 
-    def figures(self, result: Result, latencies_ns: Sequence[int]) -> Figures:
+    def figures(self, result: Result, latencies_ns: Sequence[int], mounts: int) -> Figures:
         """Return the measurements of the transaction phase."""
         while len(self._samples) < 2:
             self._sample()
@@ -63,15 +66,41 @@ class _TransactionPhaseMeter:
         figures = window.figures(after, [0] * done, seconds, client_s, memory, counters)
         latency = {
             **(summary(latencies_ns) if latencies_ns else dict.fromkeys(NOT_SEEN)),
-            "mean": per(seconds * 1e6, done),
+            "mean": per(seconds * 1e6 * mounts, done),
         }
         return {**figures, "latency_us": latency, **NOT_COUNTED}
 
 
 def _postmark_pids() -> list[int]:
     """Return the pids of this process's children that run PostMark."""
-    children = map(int, Path(f"/proc/self/task/{os.getpid()}/children").read_text().split())
-    return [pid for pid in children if any(Path(word).name == "postmark" for word in arguments_of(pid)[:1])]
+    return [pid for pid in children(os.getpid()) if any(Path(one).name == "postmark" for one in arguments_of(pid)[:1])]
+
+
+def _run_in_each(run: Callable[..., Result], directories: Sequence[Path], scratch: Path, watch: Watch) -> list[Result]:
+    """Run PostMark in all directories at once, and return the results.  ``watch`` follows the first."""
+    is_over = threading.Event()
+
+    def stop_if_over(_: Progress) -> None:
+        if is_over.is_set():
+            raise LocalError("PostMark on the first mount has failed")
+
+    with ThreadPoolExecutor(len(directories)) as threads:
+        try:
+            others = []
+            for rank, directory in enumerate(directories[1:], 1):
+                (own := scratch / f"rank-{rank}").mkdir(exist_ok=True)
+                others.append(threads.submit(run, directory, own, on_progress=stop_if_over))
+            return [run(directories[0], scratch, on_progress=watch), *(one.result() for one in others)]
+        finally:
+            is_over.set()
+
+
+def together(results: Sequence[Result]) -> Result:
+    """Merge runs that began at once.  Their transactions last from the first of any to the last of any."""
+    began_s = min(one.creation_s for one in results)
+    ended_s = max(one.creation_s + one.transactions_s for one in results)
+    transactions = sum(one.transactions for one in results)
+    return replace(results[0], transactions=transactions, creation_s=began_s, transactions_s=ended_s - began_s)
 
 
 def measure(
@@ -89,8 +118,9 @@ def measure(
     strike: FaultScope = contextlib.nullcontext,
     settings: Sequence[str] = (),
     clocks: Clocks = REAL_TIME,
+    beside: Sequence[Path] = (),
 ) -> Figures:
-    """Run PostMark in a directory, and return the record.
+    """Run PostMark in a directory, and at once in those ``beside`` it on other mounts, and return the record.
 
     ``made`` holds the record's configuration fields.  ``clients`` returns the pids of the processes that serve the
     directory.  ``judge`` may amend a run's results before they are checked for interference from other programs.
@@ -98,20 +128,27 @@ def measure(
     """
     files, transactions = size
     expected = None if settings else postmark_trace.counts(files, transactions)
+    run = partial(postmark.run, files=files, transactions=transactions, settings=settings, clocks=clocks)
+    directories = [directory, *beside]
 
     def once(_number: int) -> Figures:
         os.sync()  # Flush earlier writes, so that their disk I/O does not fall into this run.
         meter = _TransactionPhaseMeter(servers or NoServers(), clients(), watch, strike)
         paced = transaction_latency.changes_of(directory) if "fault" in made else contextlib.nullcontext(list[int]())
-        with checked_run(directory, stores_all=True):
+        with contextlib.ExitStack() as checks:
+            for one in directories:
+                checks.enter_context(checked_run(one, stores_all=True))
             with meter.transactions, paced as times:
-                result = postmark.run(directory, scratch, files, transactions, meter, settings, clocks)
-            check(result, expected or result.counts)
+                results = _run_in_each(run, directories, scratch, meter)
+            for result in results:
+                check(result, expected or result.counts)
+        result = together(results)
         latencies_ns = transaction_latency.latencies_ns(times, files, transactions) if expected else []
-        return judge({**meter.figures(result, latencies_ns), **as_fields(result)})
+        return judge({**meter.figures(result, latencies_ns, len(results)), **as_fields(result)})
 
     runs = repeated(once, repeat, attempts, tell)
-    one = record({**made, "workload": "postmark", "operation": "transaction", "clients": 1, "processes": 1}, runs)
+    load = dict.fromkeys(("clients", "processes"), len(directories))
+    one = record({**made, "workload": "postmark", "operation": "transaction", **load}, runs)
     return {**one, "files": files, "transactions": transactions} | ({"config": "; ".join(settings)} if settings else {})
 
 

@@ -36,6 +36,12 @@ def bench(*words: object, cwd: Path | None = None, module: str = "qunfs.cli.main
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=PATIENCE_S, cwd=cwd)
 
 
+def undisturbed(monkeypatch: pytest.MonkeyPatch) -> str:
+    """The ``module`` for a benchmark that must make its prediction on a busy machine too."""
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[3]))
+    return "tests.support.undisturbed"
+
+
 def result(*words: object, **options: Any) -> dict[str, Any]:
     """The document of a benchmark that must succeed."""
     ended = bench(*words, "--json", "-", **options)

@@ -26,12 +26,13 @@ TOP = {
     "workload", "b", "t", "n", "q", "clients", "durability", "ops_per_s", "latency_us", "server_cpu_us_per_request",
     "client_cpu_us_per_op", "wire_bytes_per_op", "round_trips_per_op", "projected_ops_per_s",
 }  # fmt: skip
-QUICK = ("--seconds", "0.3", "--warm-up", "0.1", "--attempts", "1")
+ONCE = ("--warm-up", "0.1", "--attempts", "1")
+QUICK = ("--seconds", "0.3", *ONCE)
 
 
 @pytest.mark.full
 def test_counter_prints_one_document(place: Path) -> None:
-    words = ("counter", "--faults", "1", "--clients", "1", *QUICK, "--repeat", "2", "--in", place)
+    words = ("counter", "--faults", "1", "--clients", "1", *QUICK, "--repeat", "2", "--durability=async", "--in", place)
     made = result(*words, module="tests.support.counted_runs", cwd=Path(__file__).parents[3])
     assert made.keys() >= TOP
     assert (made["workload"], made["b"], made["t"], made["n"], made["q"]) == ("counter", 1, 1, 6, 5)
@@ -60,15 +61,13 @@ def test_counter_over_levels_clients_and_processes(place: Path) -> None:
 
 
 def test_updates_that_must_survive_are_brought_to_the_disk(place: Path) -> None:
-    made = result(
-        "counter", "--faults", "0", "--clients", "1", "--durability", "sync", *QUICK, "--seconds", "2", "--in", place
-    )
+    made = result("counter", "--faults", "0", "--clients", "1", *ONCE, "--seconds", "2", "--in", place)
     assert made["fsyncs_per_op"] == pytest.approx(1, rel=0.3)
 
 
 def test_counter_draws_plots_and_prints_a_table(place: Path, tmp_path: Path) -> None:
     plots, file = tmp_path / "plots", tmp_path / "counter.json"
-    brief = (*QUICK, "--seconds", "3")  # A projection needs a measurable CPU time, even on a busy machine.
+    brief = (*ONCE, "--seconds", "3")  # A projection needs a measurable CPU time, even on a busy machine.
     ended = bench("counter", "--faults", "0", "--clients", "1", *brief, "--in", place, "--plot", plots, "--json", file)
     assert ended.returncode == 0, ended.stderr
     assert "projected" in ended.stdout
@@ -78,7 +77,7 @@ def test_counter_draws_plots_and_prints_a_table(place: Path, tmp_path: Path) -> 
 
 
 def test_details_change_one_thing_at_a_time(place: Path) -> None:
-    made = result("counter", "--details", "--faults", "1", "--clients", "1", *QUICK, "--seconds", "1", "--in", place)
+    made = result("counter", "--details", "--faults", "1", "--clients", "1", *ONCE, "--seconds", "1", "--in", place)
     by_variant = {one["variant"]: one for one in made["results"]}
     assert list(by_variant) == [
         "Q/U", "uncached OHS", "random quorums", "0-compute authenticators", "no authenticators"
@@ -226,12 +225,13 @@ def test_sync_and_repair_are_seen(place: Path) -> None:
 def test_compare_leaves_results_plots_and_a_page(place: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     from qunfs.bench import paper_suite
     from qunfs.bench.harness.runs import Timing
-    from qunfs.bench.levels import fault_run_scheduler
+    from qunfs.bench.levels import fault_run_scheduler, prediction
     from qunfs.cli import main as program
 
     short = Timing(0.3, 0.1, 1, 1)
     plan = paper_suite.Plan(short, short, (1, 2), 10, (5, 10), None, contending=(0, 4))
     monkeypatch.setattr(paper_suite, "QUICK", plan)
+    monkeypatch.setattr(prediction, "are_disturbed", lambda _: False)
     monkeypatch.setattr(
         fault_run_scheduler, "QUICK", fault_run_scheduler.Plan(Timing(1.0, 0.1, 1, 1), (20, 200), clients=(1,))
     )
@@ -381,7 +381,6 @@ def _ratio(one: dict[str, Any], other: dict[str, Any]) -> object:
     ("words", "why"),
     [
         ("work --steps untar,zip", "'zip' is not a step"),
-        ("postmark --also nocto", "--floor"),
         ("counter --pbft --faults 0", "--pbft needs"),
     ],
 )

@@ -10,7 +10,7 @@ import pytest
 
 from qunfs.admin.health.replicas import identity_of
 from qunfs.host import mounts, processes
-from tests.bench.commands.commands import bench, result
+from tests.bench.commands.commands import bench, result, undisturbed
 from tests.bench.commands.commands import place as place
 from tests.support.clusters import running
 from tests.support.programs import PATIENCE_S, QUNFS, eventually, needs_fuse
@@ -123,10 +123,52 @@ def test_a_second_job_is_refused(tmp_path, words):
 
 
 @pytest.mark.parametrize("flags", [(), ("--no-prediction",)], ids=["default", "left out"])
-def test_the_prediction_comes_from_runs_of_its_own(place, tmp_path, flags):
+def test_the_prediction_comes_from_runs_of_its_own(place, tmp_path, monkeypatch, flags):
     words = ("-b", "0,1", "--under", "healthy", "--repeat", 1, "--run", "touch f; echo >>$OLDPWD/runs", *flags)
-    made = result("compare", *words, "--in", place, cwd=tmp_path)
+    made = result("compare", *words, "--in", place, cwd=tmp_path, module=undisturbed(monkeypatch))
     assert [one.get("predicted_ops_per_s", 0) > 0 for one in made["results"]] == [not flags] * 2
     # Clocked runs use only TCP.  Others may have a stray TCP connection.
     assert [(one["repeat"], one["unix_connections"] > 0) for one in made["results"]] == [(1, True)] * 2
     assert len((tmp_path / "runs").read_text()) == (3 if flags else 5)
+
+
+def test_mounts_share_a_directory_that_is_prepared_once_and_their_rates_add_up(place, tmp_path):
+    run = "touch r$QUNFS_RANK; until [ -e r0 -a -e r1 ]; do sleep 0.05; done; cat f; echo ops/s: 1$QUNFS_RANK"
+    words = ("--mounts", 2, "--prepare", "echo $QUNFS_MOUNTS >>f", "--run", f"{run}; stat -c %d .")
+    made = result("compare", "-b", 0, "--repeat", 1, *words, "--metric", r"ops/s: (\d+)", "--in", place, cwd=tmp_path)
+    assert (made["mounts"], made["metric"]) == (2, {"name": "ops/s", "value": 21, "less_is_better": False})
+    first, second = (path.read_text().split() for path in tmp_path.glob("*/command-output/b0-*[0-9].txt"))
+    assert first[:2] == second[:2] == ["2", "ops/s:"]
+    assert first[-1] != second[-1]
+
+
+def test_a_failed_rank_ends_the_others(place, tmp_path):
+    run = "touch r$QUNFS_RANK; [ $QUNFS_RANK = 1 ] && exit 3; sleep 1000"
+    ended = bench("compare", "-b", 0, "--mounts", 2, "--run", run, "--in", place, cwd=tmp_path)
+    assert (ended.returncode, ended.stderr.strip().endswith("rank-1.txt")) == (1, True)
+
+
+@pytest.mark.parametrize("flags", [(), ("--warm",)], ids=["cold", "warm"])
+def test_the_job_has_a_new_mount_after_its_preparation(place, tmp_path, flags):
+    show_mount = "touch f; cat ../../cluster/run/mount-*.json | grep -o '\"pid\": *[0-9]*' || true"
+    words = ("--prepare", show_mount, "--run", show_mount, *flags)
+    made = result("compare", "-b", 0, "--repeat", 1, *words, "--in", place, cwd=tmp_path)
+    prepared, ran = (path.read_text() for path in tmp_path.glob("*/command-output/b0-*.txt"))
+    assert "pid" in ran
+    assert (prepared == ran) == made.get("warm", False) == bool(flags)
+
+
+def test_every_setting_is_measured(place, tmp_path):
+    words = ("--delay", 1, "--delay", 2, "-o", "noexec", "-o", "nocto", "--also", "writeback", "--run", "touch f")
+    made = result("compare", "--levels", "0:0", "--repeat", 1, *words, "--in", place, cwd=tmp_path)
+    wanted = [(delay, options) for delay in (1, 2) for options in ("noexec,nocto", "noexec,nocto,writeback")]
+    assert [(one["delay_ms"], one["mount_options"]) for one in made["results"]] == wanted
+    assert len(rows_in(tmp_path / "bench-results")) == 4
+
+
+@pytest.mark.long
+def test_a_liar_and_a_crash_have_a_row(place, tmp_path):
+    words = ("--levels", "1:2", "--under", "lying+dead", "--run", "for i in $(seq 20); do echo x >$i; done")
+    made = result("compare", "--repeat", 1, *words, "--in", place, cwd=tmp_path)
+    (row,) = rows_in(tmp_path / "bench-results")
+    assert (made["struck"], row["servers_lying"], row["servers_down"]) == ([1, 2], "1", "1")

@@ -19,7 +19,7 @@ from tests.support.programs import needs_fuse
 pytestmark = pytest.mark.long
 
 
-TINY = ("-b", "0", "--files=5", "--transactions=10", "--file-mib=2", "--stream-mib=10", "--repeat=1")
+TINY = ("-b", "0", "--files=5", "--transactions=10", "--file-mib=2", "--repeat=1")
 
 
 def bench(place: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -35,7 +35,7 @@ def test_every_part_is_compared_with_its_baseline(tmp_path: Path) -> None:
     other.write_text(f'#!/bin/sh\ntouch "$0.ran"\nexec "{sys.executable}" -m qunfs.cli.main "$@"\n')
     other.chmod(0o755)
     parts = "--parts=postmark,write,read,cached,latency,room,memory"
-    ended = bench(tmp_path, parts, f"--against={other}", f"--json={result}")
+    ended = bench(tmp_path, parts, "--stream-mib=10", f"--against={other}", f"--json={result}")
     assert ended.returncode == 0, ended.stderr
     assert "the benchmark takes up to 0.6 GB" in ended.stderr
     assert other.with_suffix(".ran").exists()

@@ -38,5 +38,5 @@ def test_the_examples(tmp_path):
 
 @pytest.mark.parametrize("command", re.findall(r"\| `qunfs bench (.*)` \|", GUIDE))
 def test_the_commands_for_the_paper_at_a_small_size(command):
-    words = command.split()
+    words = re.sub(r"--faults \S+", "", command).split()
     assert all(one["ops_per_s"] > 0 for one in result(*words, *SMALL[words[0]].split(), "--attempts", 1)["results"])

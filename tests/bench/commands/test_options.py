@@ -1,9 +1,13 @@
+from unittest.mock import Mock
+
 import pytest
 import typer
 
 from qunfs.bench.commands import attack, options
+from qunfs.bench.commands.levels import listed_levels
 from qunfs.bench.commands.options import Numbers
 from qunfs.bench.report.attack_table import rows
+from tests.support.commands import here
 
 
 @pytest.mark.parametrize(
@@ -50,3 +54,28 @@ def test_an_attack_has_one_row_with_all_kinds_of_work() -> None:
     shown = [[cell(row) for _, cell in attack.COLUMNS] for row in rows(records)]
     without, beside = ["1", "none", "0"], ["1", "barriers", "5"]
     assert shown == [[*without, *["150/s / 2 / 3 ms"] * 4], [*beside, *["0* / 12.5 / 4"] * 4]]
+
+
+def test_levels_are_listed_as_pairs() -> None:
+    context = Mock(command=Mock(params=[]))
+    assert listed_levels(context, "2:2,1:2,0,1:1") == [(0, 0), (1, 1), (1, 2), (2, 2)]
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        "compare -b 0 -b 1",
+        "compare --under dead --under lying",
+        "counter --durability sync --durability async",
+        "compare --levels 2:1",
+        "compare --levels 1:x",
+        "compare --levels 1:2 -b 1",
+        "compare -b 1 --under healthy,lying+dead",
+        "compare --mounts 2",
+        "compare --run a --warm",
+        "compare --run a --metric-is rate",
+        "postmark --mounts 2 --floor",
+    ],
+)
+def test_what_would_be_dropped_is_refused(words: str) -> None:
+    assert here("bench", *words.split())[0] == 2

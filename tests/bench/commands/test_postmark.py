@@ -6,7 +6,7 @@ import pytest
 
 from qunfs.bench.report.conclusions import in_memory
 from qunfs.bench.report.html_page import page
-from tests.bench.commands.commands import bench, result
+from tests.bench.commands.commands import bench, result, undisturbed
 from tests.support.commands import here
 from tests.support.disks import disk
 from tests.support.programs import needs, needs_fuse
@@ -72,8 +72,18 @@ def test_a_run_in_memory_is_marked(tmp_path):
 @pytest.mark.full
 @needs_fuse
 @needs("postmark")
-def test_several_levels_get_a_prediction(tmp_path):
-    made = result("postmark", "-b", "0,1", "--files", 20, "--transactions", 20, "--attempts", 1, "--in", tmp_path)
+def test_several_levels_get_a_prediction(tmp_path, monkeypatch):
+    words = ("-b", "0,1", "--files", 20, "--transactions", 20, "--attempts", 1, "--in", tmp_path)
+    made = result("postmark", *words, module=undisturbed(monkeypatch))
     assert [one["predicted_ops_per_s"] > 0 for one in made["results"]] == [True, True]
     first, second = made["results"]
     assert second["added_ms"] == pytest.approx(1000 / second["ops_per_s"] - 1000 / first["ops_per_s"], abs=0.01)
+
+
+@pytest.mark.full
+@needs_fuse
+@needs("postmark")
+def test_each_mount_runs_the_whole_workload(tmp_path):
+    words = ("--files", 10, "--transactions", 20, "--attempts", 1, "--in", tmp_path)
+    made = result("postmark", "-b", 0, "--mounts", 2, *words)
+    assert (made["mounts"], made["transactions"], made["operations"], made["durability"]) == (2, 20, 40, "sync")

@@ -93,3 +93,21 @@ def test_the_measured_records_survive_a_failed_prediction(error):
     prediction.predict([record], Mock(side_effect=error))
     assert (record["ops_per_s"], record["predicted_share"], bool(record["not_predicted"])) == (1, None, True)
     assert os.sched_getaffinity(0) == cores
+
+
+@pytest.mark.parametrize(
+    ("record", "job"),
+    [
+        ({"runs": [{"disturbed": True}, {"disturbed": True}, {"disturbed": False}]}, None),
+        ({"mounts": 2}, None),
+        ({}, SimpleNamespace(plain_runs=[(1, 1)], metric=object())),
+    ],
+    ids=["disturbed", "several mounts", "own figure"],
+)
+def test_no_time_goes_into_a_prediction_that_would_be_discarded(record, job):
+    prediction.predict([record], run := Mock(), job)
+    assert (run.called, bool(record["not_predicted"])) == (False, True)
+
+
+def test_a_few_disturbed_runs_do_not_prevent_the_prediction():
+    assert not prediction.are_disturbed([{"runs": [{"disturbed": True}, {"disturbed": False}]}])

@@ -4,8 +4,35 @@ Each entry maps a difference to its reason, followed by the releases that it con
 CHANGELOG.md has the upgrade step.
 """
 
-COMMANDS = {}
-KEYS = {}
+FSYNC = "all benchmarks use fsync unless told otherwise, as the servers of qunfs up do"
+SWEPT = "it may be repeated, and means the same if it is left out"
+_NOW_SYNC = (
+    "attack",
+    "contention",
+    "counter",
+    "creates",
+    "nfs",
+    "nfs-server",
+    "registers",
+    "room",
+    "scale",
+    "soak",
+    "sync",
+)
+COMMANDS = {
+    **{f"qunfs bench {name} --durability: default sync, not async": (FSYNC, "d604641e") for name in _NOW_SYNC},
+    **{
+        f"qunfs bench {name} --durability: default None, not async": (FSYNC, "d604641e")
+        for name in ("compare", "postmark")
+    },
+    "qunfs bench compare --contents: default None, not local": (SWEPT, "d604641e"),
+    "qunfs bench compare --delay: default None, not 0.0": (SWEPT, "d604641e"),
+}
+NO_JSON = "a table inside the program, which was never written as JSON"
+KEYS = {
+    "qunfs/cli/bench/compare.py:203:26: without ['dead']": (NO_JSON, "d604641e"),
+    "qunfs/cli/program.py:69:53: without ['Commands']": (NO_JSON, "d604641e"),
+}
 NEWEST = "a Cluster that a program constructs has the newest protocol, like one that it creates"
 PYTHON = {
     f"{name}: protocol has another default": (NEWEST, "d604641e") for name in ("qunfs:Cluster", "qunfs.cluster:Cluster")

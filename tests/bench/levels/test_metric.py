@@ -1,0 +1,58 @@
+"""How a job's own figure is read, and combined over mounts."""
+
+import pytest
+
+from qunfs.bench.levels.metric import JobMetric
+from qunfs.protocol.model.errors import LocalError
+
+pytestmark = pytest.mark.quick
+
+
+@pytest.fixture
+def outputs(tmp_path):
+    def write(*texts):
+        paths = [tmp_path / str(rank) for rank in range(len(texts))]
+        for path, text in zip(paths, texts, strict=True):
+            path.write_text(text)
+        return paths
+
+    return write
+
+
+@pytest.mark.parametrize(
+    ("pattern", "kind", "text", "name", "less_is_better"),
+    [
+        ("messages/s: ([0-9.]+)", None, "messages/s: {}", "messages/s", False),
+        (r"(\d+)\s+per second", None, "{} per second", "per second", False),
+        ("IOPS=([0-9.]+)", None, "IOPS={}, BW=1", "IOPS", False),
+        ("p99 ms: ([0-9.]+)", None, "p99 ms: {}", "p99 ms", True),
+        (r"^clone s: (\S+)$", None, "clone s: {}\n", "clone s", True),
+        (r"(\d+) ms/op", None, "{} ms/op", "ms/op", True),
+        (r"score (\d+)", "rate", "score {}", "score", False),
+        (r"stalls/s (\d+)", "time", "stalls/s {}", "stalls/s", True),
+    ],
+)
+def test_rates_add_up_and_the_longest_time_counts(outputs, pattern, kind, text, name, less_is_better):
+    found = JobMetric(pattern, kind).of(outputs(text.format(2), text.format(3)))
+    assert found == {"name": name, "value": 3 if less_is_better else 5, "less_is_better": less_is_better}
+
+
+@pytest.mark.parametrize(
+    ("text", "value"),
+    [("12.5k, BW", 12500), ("1,200", 1200), ("1.5e3", 1500), ("2MiB/s", 2), ("7.", 7), ("1\nIOPS=9", 9)],
+)
+@pytest.mark.parametrize("pattern", ["IOPS=([0-9.]+)", "IOPS=([0-9.]+)k?"])
+def test_the_last_number_is_read_whole(outputs, pattern, text, value):
+    assert JobMetric(pattern).of(outputs(f"IOPS={text}"))["value"] == value
+
+
+@pytest.mark.parametrize("pattern", ["ops/s (", "ops/s", "(a) (b)/s", r"score (\d+)", r"ms at (\d+) ops/s"])
+def test_a_wrong_or_unclear_pattern_is_refused(pattern):
+    with pytest.raises(LocalError, match="--metric"):
+        JobMetric(pattern)
+
+
+@pytest.mark.parametrize("texts", [("time 1", ""), ("time nan",), ("time 0",), ("time 900 ms", "time 1.2 s")])
+def test_figures_that_cannot_be_compared_are_refused(outputs, texts):
+    with pytest.raises(LocalError, match="--metric"):
+        JobMetric(r"time (\S+)").of(outputs(*texts))
