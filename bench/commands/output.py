@@ -256,7 +256,7 @@ def remarks(records: Sequence[Figures], columns: Sequence[Column]) -> list[str]:
     from qunfs.bench.report.levels import UNCERTAIN, prediction_legend
 
     lines = problems(records)
-    if any(one.get("uncertain") for one in records):
+    if any(part.get("uncertain") for one in records for part in (one, *one.get("parts", ()))):
         lines.append(UNCERTAIN)
     # The soak table needs no footnote, because it has a row for other programs' CPU use.
     if any(one["disturbed"] for one in records if one["workload"] != "soak"):

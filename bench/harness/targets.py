@@ -176,10 +176,20 @@ def set_level_shares(records: Sequence[Figures]) -> None:
         for one in ours:  # They were measured from the lowest level up, and healthy first.
             first = firsts.setdefault(tuple(map(one.get, ("variant", "durability", "contents", "delay_ms"))), one)
             _set_share("first_level", one, first)
-            share = ratio_of_runs(one, first, lambda its: its["ops_per_s"])
-            one["uncertain"] = one is not first and not (share and share.is_conclusive)
+            for place, part in enumerate(_whole_and_parts(one)):
+                share = ratio_of_runs(one, first, partial(_rate_of_part, place))
+                part["uncertain"] = one is not first and not (share and share.is_conclusive)
+
+
+def _whole_and_parts(one: Mapping[str, Any]) -> list[Any]:
+    return [one, *one.get("parts", ())]
+
+
+def _rate_of_part(place: int, one: Mapping[str, Any]) -> float | None:
+    rate: float | None = _whole_and_parts(one)[place]["ops_per_s"]
+    return rate
 
 
 def _set_share(name: str, run: Figures, other: Figures) -> None:
-    for one, yardstick in zip((run, *run.get("parts", ())), (other, *other.get("parts", ())), strict=True):
+    for one, yardstick in zip(_whole_and_parts(run), _whole_and_parts(other), strict=True):
         set_ratio(f"share_of_{name}", one, yardstick)

@@ -1,9 +1,12 @@
 """Put tables of fault levels side by side that differ in their build or settings.  Nothing is divided here."""
 
 from collections.abc import Sequence
+from itertools import product
 from typing import Final
 
+from qunfs.base.formatting import plain
 from qunfs.bench.report.levels import SHOWN_FAULTS, FaultLevelTable
+from qunfs.bench.report.selection import SIZE
 
 TITLE: Final = "Builds and settings side by side"
 Variants = dict[str, FaultLevelTable]
@@ -15,17 +18,24 @@ def variants(tables: Sequence[FaultLevelTable]) -> Variants:
     alike = [one for one in tables if one.unit(one.lead) == tables[0].unit(tables[0].lead) and one.of(one.lead)]
     if len(alike) < 2:
         return {}
-    shared = set.intersection(*(set(one.settings) for one in alike))
-    return {", ".join(each for each in one.settings if each not in shared) or "default": one for one in alike}
+    shared = set.intersection(*(set(_traits(one)) for one in alike))
+    return {", ".join(each for each in _traits(one) if each not in shared) or "default": one for one in alike}
+
+
+def _traits(table: FaultLevelTable) -> list[str]:
+    """Return a table's settings, and the size of its workload, which may differ between tables too."""
+    one = table.of(table.lead)[0]
+    return [*table.settings, *(plain(f"{name} {one[name]}") for name in SIZE if one.get(name) is not None)]
 
 
 def rows(tables: Variants) -> list[list[str]]:
     """Return the header row, and a row for each level, state and table."""
     first = next(iter(tables.values()))
-    return [["level", "state", "measured with", first.unit(first.lead), "spread"]] + [
-        [level.name, table.state(level, fault), label, *table.absolute_texts(level, fault, table.lead)]
-        for level in sorted({level for table in tables.values() for level in table.levels})
-        for fault in SHOWN_FAULTS
-        for label, table in tables.items()
-        if fault in table.faults(level)
-    ]
+    found = [["level", "state", "measured with", first.unit(first.lead), "spread"]]
+    levels = sorted({level for table in tables.values() for level in table.levels})
+    for level, fault, (label, table) in product(levels, SHOWN_FAULTS, tables.items()):
+        if fault in table.faults(level):
+            figure, spread = table.absolute_texts(level, fault, table.lead)
+            mark = "?" * table.is_uncertain(level, fault, table.lead)
+            found.append([level.name, table.state(level, fault), label, figure + mark, spread])
+    return found

@@ -23,7 +23,7 @@ from qunfs.bench.report.levels import (
 )
 from qunfs.bench.workloads.counters.counter import is_bundled
 
-_SIZE: Final = ("clients", "variant", "files", "transactions", "kernel_timeout_s")
+SIZE: Final = ("clients", "variant", "files", "transactions", "kernel_timeout_s")
 """The fields in which the records of one column must agree."""
 
 
@@ -104,11 +104,11 @@ def _table(group: Sequence[_Entry]) -> FaultLevelTable:
 
 
 def _size(one: Figures) -> tuple[Any, ...]:
-    return (*map(one.get, _SIZE), is_bundled(one))
+    return (*map(one.get, SIZE), is_bundled(one))
 
 
 def _described(one: Figures) -> str:
-    size = ", ".join(f"{name} {one[name]}" for name in _SIZE if one.get(name) not in (None, "normal", "fuse"))
+    size = ", ".join(f"{name} {one[name]}" for name in SIZE if one.get(name) not in (None, "normal", "fuse"))
     return plain(f"{one['workload']} ({size})")
 
 

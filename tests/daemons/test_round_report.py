@@ -6,13 +6,13 @@ from random import Random
 
 import pytest
 
-from qunfs.bench.adversary.lies import wrong_answers
 from qunfs.cli._round_view import round_lines
 from qunfs.daemons._round_report import report_of
 from qunfs.protocol.client.repair_plan import Identity
 from qunfs.protocol.model.parsing import parse_reply_untrusted
 from qunfs.protocol.model.quorum import threshold
 from qunfs.protocol.replica.state_machine import Origin
+from qunfs.server.wrong_answers import wrong_answers
 from tests.support.harness import Harness, appending, fetching
 
 A = 60

@@ -64,7 +64,7 @@ def require_plain_numbers(path: Path) -> None:
     """Raise LocalError with the first setting that PostMark would misread or ignore, if it were given the file."""
     data = _bytes_of(path)
     settings = {
-        number: line for number, line in _lines(data) if line.startswith("set") and not line.startswith(_LEFT_OUT)
+        number: line for number, line in _lines(data) if line[:3].lower() == "set" and not line.startswith(_LEFT_OUT)
     }
     if difference := _check(path, data, settings):
         raise LocalError(f"{difference}; write it as ASCII with single spaces, no indentation, comment or CR")

@@ -194,9 +194,14 @@ def difference(operation: Operation, wrong: tuple[Code, bytes], right: tuple[Cod
     while end < len(right[1]) and wrong[1][start:end] == right[1][start:end]:
         start = end
         end += _BYTES_QUOTED
-    quotes = [f"{code.name} [{answer[start:end].hex()}] ({len(answer)} bytes)" for code, answer in (wrong, right)]
     obj = operation.home or operation.objects[0]
-    return f"{operation.method} on {obj:016x}, from byte {start}: it said {quotes[0]}, the others {quotes[1]}"
+    quotes = f"it said {_quoted(wrong, start)}, the others {_quoted(right, start)}"
+    return f"{operation.method} on {obj:016x}, from byte {start}: {quotes}"
+
+
+def _quoted(result: tuple[Code, bytes], start: int) -> str:
+    code, answer = result
+    return f"{code.name} [{answer[start : start + _BYTES_QUOTED].hex()}] ({len(answer)} bytes)"
 
 
 def is_vouched_for(quorums: QuorumSystem, server: int, tellers: Iterable[int]) -> bool:
@@ -217,7 +222,8 @@ def text_of(ground: Ground, count: int, others: Sequence[int], detail: str, outv
     named = f"server{'s' if len(others) > 1 else ''} {', '.join(map(str, others))}"
     if ground is Ground.WRONG_ANSWER:
         last = f"; the last: {detail}" if detail else ""
-        return f"{count} answers differed from those of more than b servers for the same candidate or version{last}"
+        answers = "1 answer" if count == 1 else f"{count} answers"
+        return f"{answers} differed from those of more than b servers for the same candidate or version{last}"
     if ground is Ground.BAD_MACS:
         return f"the MACs of its histories were refused by {named}: {who}"
     if ground is Ground.COMPLAINTS:

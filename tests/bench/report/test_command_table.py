@@ -60,3 +60,10 @@ def test_the_name_of_a_figure_stays_text(capsys):
     made = document("levels", [timed(b, 2, 5, name="<b>$x^$") for b in (0, 1)])
     terminal, page = both_views(capsys, made)
     assert ("<b>$x^$" in terminal, "<b>$" in page) == (True, False)
+
+
+def test_one_run_with_a_figure_of_zero_is_not_passed_over():
+    records = [timed(0, 2, 500), timed(1, 2, 400)]
+    for one in records:
+        one["runs"].append(one["runs"][0] | {"metric": one["metric"] | {"value": 0 if one["b"] else 500}})
+    assert "share_of_first" not in last_row(records)

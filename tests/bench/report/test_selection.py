@@ -5,6 +5,7 @@ import csv
 import pytest
 
 from qunfs.bench.harness.result_format import document, save
+from qunfs.bench.harness.targets import set_level_shares
 from qunfs.bench.report import csv_export, level_plot, levels, overview, selection
 from tests.support.commands import here
 from tests.support.comparisons import comparison, measured, table_of
@@ -38,7 +39,7 @@ def test_a_cell_that_was_measured_again_is_shown_twice_and_a_copy_once(tmp_path)
 def test_a_sweep_is_shown_side_by_side_in_absolute_units():
     records = [measured("postmark", b, "healthy", 60 / (b + ms), delay_ms=ms) for b in (0, 1) for ms in (1, 5)]
     variants = overview.variants(selection.tables([made(*records)]))
-    assert [row[3] for row in overview.rows(variants)[1:]] == ["60.0", "12.0", "30.0", "10.0"]
+    assert [row[3] for row in overview.rows(variants)[1:]] == ["60.0", "12.0", "30.0?", "10.0?"]
     (panel,) = level_plot.side_by_side(variants)
     assert [(line.label[0], line.y) for line in panel.lines] == [("1", [60, 30]), ("5", [12, 10])]
 
@@ -74,3 +75,18 @@ def test_liars_beside_dead_servers_have_a_row_that_counts_both():
     records = [measured("postmark", 1, "lying+dead", 9, t=3, struck=[1, 2, 3])]
     assert levels.rows(table_of(records))[1][3] == "1 lying, 2 dead"
     assert [column(name, made(*records)) for name in ("servers_lying", "servers_down")] == [["1"], ["2"]]
+
+
+def test_builds_that_ran_workloads_of_other_sizes_are_labelled_so():
+    documents = [made(measured("postmark", 0, "healthy", 9, files=n), commit=at) for at, n in (("a", 50), ("b", 5000))]
+    assert sorted(overview.variants(selection.tables(documents))) == ["commit a, files 50", "commit b, files 5000"]
+
+
+def test_each_step_of_a_job_has_its_own_uncertainty():
+    def run(*rates):
+        return {"ops_per_s": 10, "parts": [{"ops_per_s": rate} for rate in rates]}
+
+    first = {"b": 0, "t": 0, **run(10, 10), "runs": [run(10, 10)] * 3}
+    second = {"b": 1, "t": 1, **run(5, 5), "runs": [run(5, 1), run(5, 5), run(5, 9)]}
+    set_level_shares([first, second])
+    assert [part["uncertain"] for part in (second, *second["parts"])] == [False, False, True]

@@ -52,7 +52,7 @@ def test_a_number_that_postmark_would_misread_is_refused(tmp_path, setting):
     with pytest.raises(LocalError, match="line 3:"):
         read(path)
     with pytest.raises(LocalError, match="line 3:"):
-        UserCommand(f"cd . && postmark '{path}'>out", "", tmp_path, [])
+        UserCommand(f"cd . && postmark '{path}'>out", "", tmp_path, 1, None, is_warm=False)
 
 
 @pytest.mark.parametrize("line", ["  set number 500", "set size 100\t20000", "set buffering false\r", "set  seed 4"])
@@ -78,3 +78,9 @@ def test_postmark_gets_the_settings_in_a_relative_directory(tmp_path, monkeypatc
     assert here("bench", "postmark", "--config", "f", "--directory", "m", "--attempts", 1, "--json", "out")[0] == 0
     made = json.loads((tmp_path / "out").read_text())
     assert (made["transactions"], made["read"], made["appended"]) == (40, 40, 0)
+
+
+def test_a_setting_in_capitals_is_refused_since_postmark_would_run_without_it(tmp_path):
+    (path := tmp_path / "f").write_text("Set number 20\nrun\n")
+    with pytest.raises(LocalError, match="line 1:"):
+        require_plain_numbers(path)
