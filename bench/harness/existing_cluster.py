@@ -128,7 +128,8 @@ def _scratch_directory(system: System, on_step: Tell) -> Iterator[None]:
                 on_step(f"removing /{name}")
                 _remove(root_system, path)
             if not needs_log:
-                log.unlink(missing_ok=True)
+                for one in (log, *log.parent.glob(f"mount-*{system.directory.name}-rank-*.log")):
+                    one.unlink(missing_ok=True)
 
 
 def _remove(root_system: System, path: Path) -> None:
