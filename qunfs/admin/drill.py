@@ -6,7 +6,7 @@ from typing import Final
 
 from qunfs.admin.health import replicas, stop_safety
 from qunfs.admin.health.codes import Code
-from qunfs.admin.health.collect import collect_servers
+from qunfs.admin.health.collect import collect, collect_servers
 from qunfs.admin.health.problems import problems
 from qunfs.admin.health.view import ClusterView
 from qunfs.base.formatting import named
@@ -29,6 +29,8 @@ def obstacle(view: ClusterView, server: int, fault: Fault) -> str:
         return "with t=0, every operation needs every server"
     if cluster.resize is not None:
         return "a resize is under way"
+    if replicas.is_upgrading(view.status):
+        return "an upgrade is unfinished, and an older release would take the server for healthy"
     drills = [one for one in problems(view) if one.code is Code.SERVER_IN_DRILL and one.server != server]
     if found := drills or stop_safety.obstacles(view, stop_safety.Action.STOP, server):
         return stop_safety.describe(found)
@@ -51,9 +53,10 @@ def drill_pid(view: ClusterView, server: int) -> int:
     replica = view.status.replicas.get(server)
     if pid is None:
         raise LocalError(f"server {server} does not run on this machine: run this where it does; see: qunfs status DIR")
-    if replica is None or not replica.is_ready:
+    # SIGUSR2 kills a process that has no handler yet, so the status must be from this one, not from its predecessor.
+    if replica is None or not replica.is_ready or replica.count("pid") != pid:
         raise LocalError(f"server {server} is not ready; see: qunfs status DIR")
-    if replica.drill is None:  # SIGUSR2 would kill it.
+    if replica.drill is None:
         raise LocalError(f"server {server} runs a release without drills: restart it with this one")
     return pid
 
@@ -69,10 +72,17 @@ def require(view: ClusterView, server: int, fault: Fault, stage: str = "") -> in
     return pid
 
 
+def _look(cluster: Cluster, client: str | None, fault: Fault) -> ClusterView:
+    """Return what decides whether a fault is safe.  For a lie, that includes the liars that other machines know of."""
+    if fault is Fault.LIE:
+        return collect(cluster, client)
+    return collect_servers(cluster, client)
+
+
 def begin(cluster: Cluster, client: str | None, server: int, fault: Fault, seconds: float) -> int:
     """Make a server faulty for some time, and return its process.  Raises LocalError if it cannot be spared."""
     with processes.maintenance_lock(cluster):
-        pid = require(collect_servers(cluster, client), server, fault)
+        pid = require(_look(cluster, client, fault), server, fault)
         drill_orders.send(cluster, server, pid, Order(ANNOUNCED, _ANNOUNCED_S))
         try:
             # Commands on several machines may all pass the first check, but the last to announce sees the others.
@@ -92,10 +102,10 @@ def watch(
     look_at = time.monotonic() + _LOOK_S
     while time.monotonic() < end_at and not is_done():
         if look_at < time.monotonic() < end_at - _LOOK_S:
-            view = collect_servers(cluster, client)
+            view = _look(cluster, client, fault)
             if why := obstacle(view, server, fault):
                 return why
-            if server in view.status.those(lambda one: not one.drill) and time.monotonic() < end_at - _LOOK_S:
+            if server in view.status.those(lambda one: one.drill != fault) and time.monotonic() < end_at - _LOOK_S:
                 return f"server {server} was restarted, or told to stop it"
             look_at = time.monotonic() + _LOOK_S
         time.sleep(processes.POLL_SECONDS)

@@ -31,6 +31,7 @@ class Do(Enum):
     REBUILD = "qunfs rebuild {directory} --server {server}"
     FROM_NOTHING = "qunfs rebuild {directory} --server {server} --from-nothing"
     REPLACE = "qunfs server replace {directory} {server}"
+    STOP_DRILL = "qunfs drill {directory} stop --server {server}"
     READ_HELP = "qunfs {argument} --help"
     DUMP = "qunfs dump {directory} {dump}"
     SALVAGE = "qunfs dump {directory} {dump} --salvage"

@@ -176,6 +176,7 @@ def _outvoted(records: Iterable[mounts.MountRecord]) -> Counter[int]:
 def _replica(server: int, before: ClusterStatus, now: ClusterStatus, seconds: float) -> list[Any]:
     old, new = (status.replicas.get(server, ReplicaStatus({})) for status in (before, now))
     states = {"rebuilding": new.is_rebuilding, "starting": new.is_starting, "disk full": new.is_full}
+    states["in a drill"] = bool(new.drill)
     state = now.cause(server) or next((state for state, is_so in states.items() if is_so), "running")
     is_same_process = 0 < old.count("uptime_s") < new.count("uptime_s")
     return [server, state, *_rates(_REPLICA_RATES, old.values if is_same_process else None, new.values, seconds)]

@@ -6,6 +6,8 @@ import pytest
 
 from qunfs import cluster
 from qunfs.admin import drill
+from qunfs.admin.health.codes import Code
+from qunfs.admin.health.problems import problems
 from qunfs.host import drill_orders, processes
 from qunfs.host.drill_orders import ANNOUNCED, Fault
 from qunfs.protocol.model.errors import LocalError
@@ -29,6 +31,7 @@ def level(tmp_path_factory):
         (1, 1, STOPPED, ""),
         (1, 1, CASES["SERVER_LIES"], ""),
         (1, 1, CASES["SERVER_ACCUSED"], "die slow"),
+        (1, 1, CASES["UPGRADE_UNFINISHED"], ""),
         (1, 2, STOPPED, ALL),
         (1, 2, {"replicas": {0: None}}, "die slow"),
         (1, 2, CASES["SERVER_LIES"], "die slow"),
@@ -52,8 +55,10 @@ def orders(monkeypatch):
 
 
 def show(monkeypatch, made, *answers):
-    views = (view_of(made, replicas) for replicas in answers)
-    monkeypatch.setattr(drill, "collect_servers", lambda *_: next(views))
+    """Make each look at the cluster find the next answers.  Server 3's is from process 7, unless it names another."""
+    views = (view_of(made, {**one, 3: one[3] and {"pid": 7, **one[3]}}) for one in answers)
+    for name in ("collect", "collect_servers"):
+        monkeypatch.setattr(drill, name, lambda *_: next(views))
 
 
 def test_a_drill_that_another_machine_announces_meanwhile_is_seen(level, orders, monkeypatch):
@@ -64,18 +69,39 @@ def test_a_drill_that_another_machine_announces_meanwhile_is_seen(level, orders,
     assert orders == [ANNOUNCED, Fault.STOP]
 
 
-@pytest.mark.parametrize("status", [{}, None, {"drill": "die"}, {"drill": "", "stage": "learning"}])
-def test_no_order_goes_to_a_server_that_is_old_silent_or_busy(level, orders, monkeypatch, status):
+@pytest.mark.parametrize(
+    "status", [{"pid": 7}, None, {"drill": "die"}, {"drill": "", "stage": "learning"}, {"drill": "", "pid": 6}]
+)
+def test_no_order_goes_to_a_server_that_is_old_silent_busy_or_just_restarted(level, orders, monkeypatch, status):
     show(monkeypatch, level(1, 1), {3: status})
     with pytest.raises(LocalError):
         drill.begin(level(1, 1), None, 3, Fault.DIE, 5)
     assert orders == []
 
 
-@pytest.mark.parametrize("later", [{3: {"drill": "die"}, 0: None}, {3: {"drill": ""}}])
+@pytest.mark.parametrize("later", [{3: {"drill": "die"}, 0: None}, {3: {"drill": ""}}, {3: {"drill": "slow"}}])
 def test_the_watch_ends_when_another_server_fails_or_the_drill_is_gone(level, monkeypatch, later):
     monkeypatch.setattr(drill, "_LOOK_S", 0)
     show(monkeypatch, level(1, 1), {3: {"drill": "die"}}, later)
     assert drill.watch(level(1, 1), None, 3, Fault.DIE, 3600, lambda: False)
     with pytest.raises(StopIteration):
         drill.collect_servers()
+
+
+def test_a_lie_neither_begins_nor_goes_on_once_another_machine_has_caught_a_liar(level, orders, monkeypatch):
+    made = level(1, 2)
+    monkeypatch.setattr(drill, "_LOOK_S", 0)
+    replicas = {3: {"drill": "", "pid": 7}}
+    monkeypatch.setattr(drill, "collect_servers", lambda *_: view_of(made, replicas))
+    monkeypatch.setattr(drill, "collect", lambda *_: view_of(made, replicas, **CASES["SERVER_ACCUSED"]))
+    with pytest.raises(LocalError):
+        drill.begin(made, None, 3, Fault.LIE, 5)
+    assert orders == []
+    replicas[3]["drill"] = "lie"
+    assert drill.watch(made, None, 3, Fault.LIE, 3600, iter([False, True]).__next__)
+
+
+@pytest.mark.parametrize(("stage", "is_down"), [("die", True), ("slow", False)])
+def test_a_server_that_plays_dead_is_no_part_of_a_quorum(level, stage, is_down):
+    view = view_of(level(1, 1), {0: None, 3: {"drill": stage}})
+    assert (Code.UNAVAILABLE in [one.code for one in problems(view)]) is is_down

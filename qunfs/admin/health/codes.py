@@ -75,7 +75,7 @@ class Code(Enum):
         Step(Do.FROM_NOTHING, "a bad disk can be the cause: check it, and run"),
         Step(Do.REPLACE, condition="it may have been broken into"),
     )
-    SERVER_IN_DRILL = WARNING, VOTES | METADATA, note("wait until the drill ends by itself")
+    SERVER_IN_DRILL = WARNING, VOTES | METADATA, Step(Do.STOP_DRILL, "wait until it ends, or run on its machine:")
     # It has no impact, or one malevolent client could block all maintenance.
     SERVER_ACCUSED = (
         WARNING,

@@ -16,6 +16,7 @@ from qunfs.base._steps import Do, Step, Steps, note
 from qunfs.base.formatting import named
 from qunfs.cluster import Cluster, resize_gate
 from qunfs.cluster.history import link_of
+from qunfs.host.drill_orders import Fault
 from qunfs.host.mounts import MountRecord
 from qunfs.host.processes import replica_pid
 from qunfs.maintenance.scan.replica_status import ReplicaStatus
@@ -220,10 +221,11 @@ def has_data(loaded: Cluster, server: int) -> bool:
 def what_is_missing(status: ClusterStatus) -> str | None:
     """Return a phrase that names the replicas that operations wait for, or None if a quorum is usable.
 
-    A replica is usable if it is ready and its clock is right.
+    A replica is usable if it is ready, does not play dead in a drill, and its clock is right.
     """
     quorums = status.cluster.quorums
-    usable = mask_of(status.those(lambda one: one.is_ready)) & ~mask_of(status.wrong_clocks)
+    serving = status.those(lambda one: one.is_ready and one.drill != Fault.DIE)
+    usable = mask_of(serving) & ~mask_of(status.wrong_clocks)
     if not (needed := quorums.lacking(usable)):
         return None
     waiting = f"for {needed} of the replicas {', '.join(map(str, quorums.helping(usable)))}"

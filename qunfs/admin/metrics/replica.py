@@ -98,6 +98,7 @@ class ReplicaMetrics:
         yield make.one("disk_full", "1 while the replica has no disk space for new objects.", status.is_full)
         yield make.one("disk_nearly_full", "1 while its disk has little space left.", status.is_nearly_full)
         yield make.one("lacks_data", "1 while it waits for its disk, or to be rebuilt.", status.lacks_data is not None)
+        yield make.one("in_drill", "1 while it is faulty on purpose, in a drill.", bool(status.drill))
         yield make.one("clock_seconds", "The time by the replica's clock.", time.time_ns() / 1e9)
         yield make.one("cluster_size", "Replicas in the cluster: n.", cluster.n)
         yield make.one("faults_tolerated", "Replicas that may fail, whichever they are: t.", cluster.t)

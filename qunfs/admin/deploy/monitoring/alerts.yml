@@ -16,7 +16,8 @@ groups:
         expr: >-
           sum by (filesystem) (
             0 * (qunfs_replica_disk_full > 0 or qunfs_replica_damaged_objects > 0 or qunfs_replica_unnoted > 0
-                 or qunfs_replica_files_deleted > 0 or qunfs_blocks_losses > 0 or qunfs_blocks_up == 0)
+                 or qunfs_replica_files_deleted > 0 or qunfs_replica_in_drill > 0
+                 or qunfs_blocks_losses > 0 or qunfs_blocks_up == 0)
             or qunfs_replica_ready)
           < max by (filesystem) (qunfs_replica_cluster_size - qunfs_replica_faults_tolerated)
           or max(up{job="qunfs-replicas"}) == 0
