@@ -3,7 +3,7 @@
 from qunfs.admin import drill as admin
 from qunfs.server import drill
 from tests.mutants.mutant import mutant
-from tests.mutants.patching import returns
+from tests.mutants.patching import replace, returns
 
 WHERE = "docs/internals/decisions.md, a drill filters a running replica's messages"
 ADMIN = "tests/admin/test_drill.py::test_"
@@ -24,6 +24,16 @@ def drill_ignores_other_liars() -> None:
 def drill_begins_unchecked() -> None:
     """Two machines start two drills."""
     returns(admin.require, 7, inside=admin.begin)
+
+
+@mutant(
+    "a lie heeds the proofs of other machines",
+    WHERE,
+    f"{ADMIN}a_lie_neither_begins_nor_goes_on_once_another_machine_has_caught_a_liar",
+)
+def drill_reads_no_accusations() -> None:
+    """A drill lies beside a liar that a client elsewhere has caught."""
+    replace(admin._look, lambda cluster, client, _fault: admin.collect_servers(cluster, client))
 
 
 @mutant("a fault follows its announcement", WHERE, f"{SERVER}a_fault_must_follow_its_announcement")
