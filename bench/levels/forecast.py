@@ -48,14 +48,14 @@ class Forecast:
         """Announce the time of the whole comparison, and return it.  ``records`` are those of the present setting."""
         round_s = (self.clock() - self._rounds_began) / number
         delay_ms, *later_ms = self.delays_ms
-        # Counters run for a fixed time, whatever the delay.
-        trips = sum(one["round_trips_per_op"] * one["operations"] for one in records if one["workload"] != "counter")
+        trips = sum(map(_awaited_trips, records))
         predicts = self.predicts and not are_disturbed(records)
         left_s = self._setting_s(round_s, predicts) - self._start_s - number * round_s + self.last_s + _REPORT_S
         for other_ms in later_ms:
             left_s += self._setting_s(max(round_s / 4, round_s + trips * (other_ms - delay_ms) / 1000), predicts)
         total_s = self.clock() - self._began + left_s
-        self.tell(f"round {number} of {self.rounds} is done; this takes about {_text(total_s)}, {_text(left_s)} more")
+        times = f"this takes about {_text(total_s)} in all, with {_text(left_s)} left"
+        self.tell(f"round {number} of {self.rounds} is done; {times}")
         return total_s
 
     def _setting_s(self, round_s: float, predicts: bool) -> float:
@@ -66,6 +66,13 @@ class Forecast:
             slices_s, predicted_s = (max(planned_s, _FEWEST_SLICES * round_s) for planned_s in self.slices_s)
             measured_s += slices_s
         return clusters_s + measured_s + predicts * (clusters_s + predicted_s)
+
+
+def _awaited_trips(one: Figures) -> float:
+    """Return the round trips by whose delay a record's run gets longer.  Several mounts wait at the same time."""
+    if one["workload"] == "counter":  # It runs for a fixed time.
+        return 0
+    return float(one["round_trips_per_op"] * one["operations"] / one.get("mounts", 1))
 
 
 def _text(seconds: float) -> str:

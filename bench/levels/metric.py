@@ -12,9 +12,11 @@ from qunfs.protocol.model.errors import LocalError
 
 _SYNTAX: Final = re.compile(r"\\[a-zA-Z]|\[[^]]*]|\{[\d,]*}|\(\?(P<\w+>|\w*:?)|[][\\^$()*+?.|:=,\"]")
 """Matches what is left out of a pattern to get the figure's name."""
-_RATE: Final = re.compile(r"(/ ?|per[ _])s(ec|econd)?\b|\b(iops|[qrt]ps|bw|bandwidth|throughput)\b", re.IGNORECASE)
+_RATE: Final = re.compile(r"(?i)(/ ?|per[ _])[mnu]?s(ec|econd)?\b|\b(iops|[qrt]ps|bw|bandwidth|throughput)\b")
 _TIME: Final = re.compile(r"(\b|_)([mnu]?s|[mnu]?secs?|[a-z]*seconds|time|latency|[cs]?lat)\b", re.IGNORECASE)
-_NUMBER: Final = re.compile(r"\s*((?:\d{1,3}(?:,\d{3})+(?!\d)|\d+|(?=\.\d))(?:\.\d+)?(?:[eE][-+]?\d+)?)")
+_NUMERAL: Final = re.compile(r"(?:(?<![\w.])\.)?\d+(?:(?:[.,:hm]|[eE][-+]?)\d+)*")
+"""Matches digits that belong together, also where they are no plain number, as in 1m3.2s, 1:05 and 1,5."""
+_NUMBER: Final = re.compile(r"([1-9]\d{0,2}(,\d{3})+|\d*)(\.\d+)?([eE][-+]?\d+)?")
 _UNIT: Final = re.compile(r" ?([^\W\d]*)")
 _FACTORS: Final = {"k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9}
 """The suffixes that programs such as fio choose by the size of a number."""
@@ -50,13 +52,15 @@ class JobMetric:
     def find(self, output: Path) -> tuple[float, str]:
         """Return the number of the last match, and the word that follows it.  Raises LocalError."""
         text = output.read_text(errors="replace")
-        for match in [*self._pattern.finditer(text)][-1:]:
-            # A group that ends the match may have cut the number short, as ([0-9.]+) does "1,200" and "1.2k".
-            end = len(text) if match.end(1) == match.end() else match.end(1)
-            if match[1] and (number := _NUMBER.match(text, match.start(1), end)):
-                unit = _UNIT.match(text, number.end())
-                return float(number[1].replace(",", "")), unit[1] if unit else ""
-        raise LocalError(f"--metric finds no number in the command's output; compare its pattern with {output}")
+        matches = [*self._pattern.finditer(text)]
+        numeral = _numeral_in(matches[-1]) if matches else None
+        if numeral is None:
+            raise LocalError(f"--metric finds no number in the command's output; compare its pattern with {output}")
+        if not _NUMBER.fullmatch(numeral[0]):
+            remedy = "have the job print one like 1234.5, or put the separators around it into the pattern"
+            raise LocalError(f"--metric found {numeral[0]}, which is no plain number; {remedy}: see {output}")
+        unit = _UNIT.match(text, numeral.end())
+        return float(numeral[0].replace(",", "")), unit[1] if unit else ""
 
     def _read(self, output: Path) -> float:
         value, unit = self.find(output)
@@ -67,3 +71,23 @@ class JobMetric:
             raise LocalError(f"--metric found the units {units}; have the job print only one: see {output}")
         self._unit = unit
         return value
+
+
+def _numeral_in(match: re.Match[str]) -> re.Match[str] | None:
+    """Return the whole numeral at the start of a match's group.
+
+    The group may have only a part of it, as ([0-9.]+) has of "1,200".  Only the rest of the pattern can end a numeral.
+    """
+    if not match[1]:
+        return None
+    text = match.string
+    start, end = match.span(1)
+    low = start
+    if start == match.start() or text[start - 1] in "0123456789.":  # A greedy .* leaves only the last digit.
+        low = text.rfind("\n", 0, start) + 1
+    high = len(text) if end == match.end() else end
+    for numeral in _NUMERAL.finditer(text, low, high):
+        if numeral.end() > start:
+            is_at_start = numeral.start() < end and not text[start : numeral.start()].strip()
+            return numeral if is_at_start else None
+    return None

@@ -33,7 +33,7 @@ def why_not(job: UserCommand | None, mounts: int) -> str:
     if len(os.sched_getaffinity(0)) < 2:
         return "it needs two cores"
     if mounts > 1:
-        return "it works for only one mount"
+        return "it needs a job with a single mount"
     if job and not job.plain_runs:
         return "the command fails in a plain directory"
     if job and job.metric:

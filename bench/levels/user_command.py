@@ -102,7 +102,8 @@ class UserCommand(CommandWorkload):
             _kill_marked(self._mark)
             shell.run(_REMOVE, scratch, top)
         if self.metric:
-            self.metric.find(self._output_files[0])
+            for output in self._output_files:
+                self.metric.find(output)
         return significant(self.plain_runs[-1][0])
 
     def _begin(self, name: str, roots: Sequence[Path]) -> Path:
@@ -151,8 +152,8 @@ class UserCommand(CommandWorkload):
             run["metric"] = self.metric.of(self._output_files)
         run |= {"output": self._output_files[0].name, "left_running": self._has_left}
         what = {"workload": "command", "operation": "run", "run": step.command, "prepare": self._prepare}
-        warm = {"warm": True} if self._prepare and not self._remounts else {}
-        return record(place.configuration | about | what | warm, [run])
+        cold = {"cold": self._remounts} if self._prepare else {}
+        return record(place.configuration | about | what | cold, [run])
 
     @contextlib.contextmanager
     def _watch(self) -> Iterator[None]:

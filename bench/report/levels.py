@@ -443,10 +443,12 @@ class FaultLevelTable:
 
 def prediction_legend(records: Sequence[Figures]) -> list[str]:
     """Return the lines that explain the predicted shares, and why any are missing."""
-    lines = ["Predicted: not measured. The speed with a machine for each server, +- its error."]
+    lines = []
+    if any(one.get("predicted_share") for one in records):
+        lines.append("Predicted: not measured. The speed with a machine for each server, +- its error.")
     reasons = dict.fromkeys(filter(None, (one.get("not_predicted") for one in records)))
     lines += [f"A prediction is missing because {plain(reason)}." for reason in reasons]
-    return lines if any("predicted_share" in one for one in records) else []
+    return lines
 
 
 def counted(number: int, thing: str) -> str:

@@ -142,6 +142,19 @@ def test_mounts_share_a_directory_that_is_prepared_once_and_their_rates_add_up(p
     assert first[-1] != second[-1]
 
 
+def test_several_mounts_of_a_users_cluster_leave_no_logs(place, tmp_path):
+    with running(tmp_path / "c", b=0, contents="replicated") as cluster:
+        words = ("--cluster", "c", "--mounts", 2, "--repeat", 1, "--run", "touch $QUNFS_RANK")
+        assert result("compare", *words, "--in", place, cwd=tmp_path)["mounts"] == 2
+        assert list(processes.log_directory(cluster).glob("mount-*")) == []
+
+
+def test_a_rank_without_the_metric_is_named_before_any_mount(place, tmp_path):
+    words = ("--mounts", 2, "--metric", r"ops/s: (\d+)", "--run", "touch f; [ $QUNFS_RANK = 1 ] || echo ops/s: 5")
+    ended = bench("compare", "-b", 0, *words, "--in", place, cwd=tmp_path)
+    assert (ended.returncode, ended.stderr.strip().endswith("plain-1.rank-1.txt")) == (1, True)
+
+
 def test_a_failed_rank_ends_the_others(place, tmp_path):
     run = "touch r$QUNFS_RANK; [ $QUNFS_RANK = 1 ] && exit 3; sleep 1000"
     ended = bench("compare", "-b", 0, "--mounts", 2, "--run", run, "--in", place, cwd=tmp_path)
@@ -155,7 +168,8 @@ def test_the_job_has_a_new_mount_after_its_preparation(place, tmp_path, flags):
     made = result("compare", "-b", 0, "--repeat", 1, *words, "--in", place, cwd=tmp_path)
     prepared, ran = (path.read_text() for path in tmp_path.glob("*/command-output/b0-*.txt"))
     assert "pid" in ran
-    assert (prepared == ran) == made.get("warm", False) == bool(flags)
+    assert (prepared != ran) == made["cold"] == (not flags)
+    assert ("warm mount" in (tmp_path / "bench-results/levels.md").read_text()) == bool(flags)
 
 
 def test_every_setting_is_measured(place, tmp_path):

@@ -28,6 +28,7 @@ def outputs(tmp_path):
         ("p99 ms: ([0-9.]+)", None, "p99 ms: {}", "p99 ms", True),
         (r"^clone s: (\S+)$", None, "clone s: {}\n", "clone s", True),
         (r"(\d+) ms/op", None, "{} ms/op", "ms/op", True),
+        (r"(\d+) ops/ms", None, "{} ops/ms", "ops/ms", False),
         (r"score (\d+)", "rate", "score {}", "score", False),
         (r"stalls/s (\d+)", "time", "stalls/s {}", "stalls/s", True),
     ],
@@ -44,6 +45,29 @@ def test_rates_add_up_and_the_longest_time_counts(outputs, pattern, kind, text, 
 @pytest.mark.parametrize("pattern", ["IOPS=([0-9.]+)", "IOPS=([0-9.]+)k?"])
 def test_the_last_number_is_read_whole(outputs, pattern, text, value):
     assert JobMetric(pattern).of(outputs(f"IOPS={text}"))["value"] == value
+
+
+@pytest.mark.parametrize(
+    ("pattern", "text", "value"),
+    [
+        ("([0-9.]+) ops/s", "3 jobs, 1,200 ops/s", 1200),
+        (r"(\d+) ops/s", "12.5 ops/s", 12.5),
+        ("([0-9.]+) ops/s", "1.5e3 ops/s", 1500),
+        ("read.*([0-9.]+) ops/s", "read: 345 ops/s", 345),
+        (r"ops/s\.+(\d+)", "ops/s....25", 25),
+        (r"ops/s,\d+,(\d+),", "ops/s,4,120,345", 120),
+        ("ops/s:(.*)", "ops/s: .5", 0.5),
+    ],
+)
+def test_a_number_begins_where_the_output_or_the_pattern_says(outputs, pattern, text, value):
+    assert JobMetric(pattern).of(outputs(text))["value"] == value
+
+
+@pytest.mark.parametrize("text", ["1m3.2", "1:05.2", "1,5", "0,123"])
+@pytest.mark.parametrize("pattern", ["time ([0-9.]+)", "([0-9.]+)s"])
+def test_a_part_of_a_number_is_not_taken_for_the_whole(outputs, pattern, text):
+    with pytest.raises(LocalError, match=text):
+        JobMetric(pattern).of(outputs(f"time {text}s"))
 
 
 @pytest.mark.parametrize("pattern", ["ops/s (", "ops/s", "(a) (b)/s", r"score (\d+)", r"ms at (\d+) ops/s"])

@@ -302,3 +302,9 @@ def test_a_file_with_an_odd_value_is_named_and_text_stays_text(tmp_path, monkeyp
     assert "odd.json" in made
     assert "&lt;script&gt;" in made
     assert "<script>" not in made
+
+
+def test_the_legend_explains_no_prediction_that_is_missing():
+    missing = {"predicted_share": None, "not_predicted": "it needs two cores"}
+    (reason,) = levels.prediction_legend([missing])
+    assert levels.prediction_legend([missing, {"predicted_share": 0.5}])[1:] == [reason]
