@@ -33,7 +33,8 @@ def client(bench: Any, monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 def connection() -> Any:
-    return Mock(peer=Peer("server", 0), fileno=lambda: 0, bytes_in=0, bytes_out=0, local=False, protocol=PROTOCOL)
+    remote = {"local": False, "shares_processors": False}
+    return Mock(peer=Peer("server", 0), fileno=lambda: 0, bytes_in=0, bytes_out=0, protocol=PROTOCOL, **remote)
 
 
 def pass_time(seconds: float) -> None:
