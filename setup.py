@@ -29,7 +29,8 @@ class Wheel(bdist_wheel):
             print("qunfs: this wheel is pure Python: it does the same as a compiled one, more slowly", file=sys.stderr)
         else:
             digest = NATIVE["digest"]()
-            shutil.copytree(NATIVE["BUILDS"] / digest, root / NATIVE["IN_WHEEL"] / digest)
+            without_mark = shutil.ignore_patterns(NATIVE["STRICT_MARK"])
+            shutil.copytree(NATIVE["BUILDS"] / digest, root / NATIVE["IN_WHEEL"] / digest, ignore=without_mark)
             self.has_compiled_code()
         if build_hooks(root / "qunfs" / "fuse_client" / "binding"):
             self.has_compiled_code()

@@ -20,6 +20,8 @@ IN_WHEEL: Final = "qunfs/_native"
 """Path of the compiled build inside a wheel."""
 BUILDS: Final = ROOT / (IN_WHEEL if (ROOT / IN_WHEEL).is_dir() else "build/native")
 """The directory of builds, with one subdirectory for each source digest."""
+STRICT_MARK: Final = "strict"
+"""The file that marks a build in which the C compiler's warnings about unset variables were errors."""
 PURE: Final = "QUNFS_PURE"
 """The environment variable that turns compiled code off."""
 
