@@ -6,7 +6,7 @@ import random
 import pytest
 import trio
 
-from qunfs.client.locks.claim_keeper import IDLE_S
+from qunfs.client.locks.claim_keeper import IDLE_S, TURN_S
 from qunfs.client.locks.claims import ClaimClient
 from qunfs.client.locks.ranges import Kind
 from qunfs.client.locks.recall_mailbox import RELY_S
@@ -333,6 +333,7 @@ async def test_a_change_under_way_at_the_loss_is_not_acknowledged(site, clock):
     a, b = site(), site()
     obj, beside = await a.create(), await a.create(b"g")
     assert await a.take(lock(obj))
+    await trio.sleep(2 * TURN_S)  # At the end of its turn the locker looks again, and would not need the bell.
 
     async def stall():
         await revoke(b, obj)
